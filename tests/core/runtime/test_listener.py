@@ -258,3 +258,16 @@ async def test_listener_closes_before_its_successor_opens(rig: Rig) -> None:
         await sleep(1)
         assert rig.record.words == ["listen shop", "drain shop 10", "close shop", "listen shop"]
         tg.cancel_scope.cancel()
+
+
+async def test_proxy_without_edits_takes_only_new_backends() -> None:
+    """The owner has to restart it for any other key; more addresses in `bindTo` are nothing to this listener."""
+    rig = Rig()
+    task = rig.task()
+    async with create_task_group() as tg:
+        tg.start_soon(task.run)
+        await task.settled.wait()
+        assert task.edit(evolve(SHOP, bind_to=("web",), backends=()))
+        assert not task.edit(evolve(SHOP, drain_seconds=1.0))
+        assert not task.edit(evolve(SHOP, port=81))
+        tg.cancel_scope.cancel()

@@ -12,7 +12,8 @@ from attrs import field, frozen
 
 from kubevip._contract.drained import DrainedBackends
 from kubevip._contract.machine import Machine
-from kubevip._contract.places import Severity
+from kubevip._contract.places import Place, Problem, Severity
+from kubevip.errors import KubevipError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
     from kubevip._contract.backend_check import BackendCheck
     from kubevip._contract.desired import Backend, Desired, LoadBalancer, VirtualIP
-    from kubevip._contract.places import Problem
     from kubevip._contract.scalars import IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Tenure
@@ -257,6 +257,20 @@ class Outlook:
         """Judge a named file that cannot be used: the nodes may have a missing one, the daemon a forbidden one."""
         is_forbidden = isinstance(error, PermissionError) and self.asker != "daemon"
         return Severity.WARNING if is_forbidden or self.asker == "elsewhere" else Severity.ERROR
+
+    def try_file(self, key: str, path: FilePath | None, read: Callable[[FilePath], object]) -> tuple[Problem, ...]:
+        """Call `read` for the file that `key` of a provider's section names, if any; return its error as a problem."""
+        try:
+            if path is not None:
+                read(path)
+        except (OSError, ValueError, KubevipError) as error:
+            cause = next((it for it in (error.__context__, error) if isinstance(it, OSError)), error)
+            reason = getattr(cause, "reason", None) or getattr(cause, "strerror", None) or cause
+            message = (
+                f"{getattr(cause, 'filename', None) or path} cannot be used ({reason}): mend the file, or its path"
+            )
+            return (Problem(place=Place(file="", path=(key,)), message=message, severity=self.severity_of(cause)),)
+        return ()
 
 
 @frozen(kw_only=True)

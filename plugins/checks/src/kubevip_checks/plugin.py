@@ -42,9 +42,17 @@ def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> 
     else:
         line = f"GET {'https' if config.tls else 'http'}://{show_server(config.server)}{config.path}"
     if all(vip.address != config.address for vip in outlook.vips):
-        return Description(lines=(line,))
+        return Description(lines=(line,), problems=_try_ca_file(config, outlook))
     message = f"{config.address} is a virtual IP, where only the holder answers; check this node's own address"
     return Description(lines=(line,), problems=(Problem(place=Place(file="", path=("address",)), message=message),))
+
+
+def _try_ca_file(config: TcpConfig | HttpConfig, outlook: Outlook) -> tuple[Problem, ...]:
+    if isinstance(config, TcpConfig) or config.ca_file is None:
+        return ()
+    import ssl
+
+    return outlook.try_file("caFile", config.ca_file, lambda path: ssl.create_default_context(cafile=path))
 
 
 def describe_process_check(config: ProcessConfig, outlook: Outlook) -> Description:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ from kubevip_control_plane._config import ApiServerConfig
 if TYPE_CHECKING:
     import argparse
     from collections.abc import AsyncGenerator, Iterable
+    from pathlib import Path
 
     from kubevip import CheckProvider, Host, Outlook
     from kubevip.abc import Check
@@ -26,10 +28,25 @@ async def open_apiserver(config: ApiServerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description:
-    """Describe the request that this node would send."""
+    """Describe the request that this node would send, and try its files.
+
+    The installer may not have made them yet, so a missing file counts only against an edit of a running node.
+    """
+    import ssl
+
     from kubevip_control_plane._check.apiserver import url_of
 
-    return Description(lines=(f"{url_of(config)} (as {config.server_name})",))
+    def load_pair(path: Path) -> None:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(path, config.key_file, password="")
+
+    ca_file, cert_file, key_file = (
+        path if path is not None and (outlook.asker == "daemon" or os.path.exists(path)) else None
+        for path in (config.ca_file, config.cert_file, config.key_file)
+    )
+    problems = outlook.try_file("caFile", ca_file, lambda path: ssl.create_default_context(cafile=path))
+    of_key = outlook.try_file("keyFile", key_file, lambda path: path.read_bytes())
+    problems += of_key or outlook.try_file("certFile", key_file and cert_file, load_pair)
+    return Description(lines=(f"{url_of(config)} (as {config.server_name})",), problems=problems)
 
 
 def configure_manifest(parser: argparse.ArgumentParser) -> None:

@@ -21,16 +21,20 @@ def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Name the endpoints and how long clients wait; warn of each missing file at its key."""
+    """Name the endpoints and how long clients wait; try each file."""
+    from kubevip_election_etcd._client.credentials import Credentials
+
     urls = ", ".join(endpoint.url for endpoint in config.places)
     line = f"etcd at {urls} as {outlook.node_name}, keys below {config.prefix}; node lost {config.ttl + 1:g} s"
-    files: dict[str, Path | None] = {
-        "caFile": config.ca_file,
-        "certFile": config.cert_file,
-        "keyFile": config.key_file,
-        "passwordFile": config.password_file,
-    }
-    problems = [_warning(key, f"{path} is not there") for key, path in files.items() if path and not path.exists()]
+    problems = [
+        *outlook.try_file("caFile", config.ca_file, lambda path: Credentials(ca_file=path).context()),
+        *outlook.try_file(
+            "passwordFile", config.password_file, lambda path: Credentials(password_file=path).password()
+        ),
+    ]
+    pair = Credentials(cert_file=config.cert_file, key_file=config.key_file)
+    of_key = outlook.try_file("keyFile", config.key_file, Path.read_bytes)  # OpenSSL does not say which file is missing
+    problems += of_key or outlook.try_file("certFile", config.cert_file, lambda _: pair.context())
     if not config.places[0].is_secure and any(it.host not in _LOOPBACK for it in config.places):
         problems.append(_warning("endpoints", "without https anybody on the network can take every group"))
     return Description(

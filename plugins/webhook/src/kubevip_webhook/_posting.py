@@ -15,6 +15,8 @@ from anyio import move_on_after, sleep, to_thread
 from kubevip_observing.changes import DeliveryError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from kubevip import Host
     from kubevip_observing.changes import Change
     from kubevip_webhook._config import WebhookConfig
@@ -90,11 +92,7 @@ class Webhook:
         """Send one request and return its status; the body of the answer is not read."""
         headers = {"Content-Type": "application/json", "User-Agent": "kubevip"}
         if self._config.token_file is not None:
-            with self._config.token_file.open(encoding="ascii", errors="replace") as file:
-                token = file.readline(TOKEN_LIMIT).strip()
-            if not (token and token.isascii() and token.isprintable()):
-                raise DeliveryError(f"{self._config.token_file}: expected a token in the first line")
-            headers["Authorization"] = f"Bearer {token}"
+            headers["Authorization"] = f"Bearer {read_token(self._config.token_file)}"
         opener = self._opener = self._opener or self._make_opener()
         with opener.open(Request(self._config.url, body, headers), timeout=self._config.timeout) as answer:
             return int(answer.status)
@@ -120,3 +118,16 @@ def _explain(error: BaseException | str) -> str:
             return "the answer is not HTTP"
         case _:
             return str(error)
+
+
+def read_token(path: Path) -> str:
+    """Return the token in the first line of a file.
+
+    :raises DeliveryError: when there is none.
+    :raises OSError: when the file cannot be read.
+    """
+    with path.open(encoding="ascii", errors="replace") as file:
+        token = file.readline(TOKEN_LIMIT).strip()
+    if not (token and token.isascii() and token.isprintable()):
+        raise DeliveryError(f"{path}: expected a token in the first line")
+    return token

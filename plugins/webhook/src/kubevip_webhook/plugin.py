@@ -31,8 +31,14 @@ async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Obse
 
 
 def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
-    """Describe the changes that are posted, and their server."""
-    return Description(lines=(f"posts {', '.join(config.events)} to {config.server}",))
+    """Describe the changes that are posted, and their server; try the files."""
+    import ssl
+
+    from kubevip_webhook._posting import read_token
+
+    problems = outlook.try_file("tokenFile", config.token_file, read_token)
+    problems += outlook.try_file("caFile", config.ca_file, lambda path: ssl.create_default_context(cafile=path))
+    return Description(lines=(f"posts {', '.join(config.events)} to {config.server}",), problems=problems)
 
 
 WEBHOOK = Provider(
