@@ -1,0 +1,122 @@
+"""A daemon on loopback whose load balancers go through an upgrade, and write to its standard output."""
+
+import json
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import pytest
+from tests.integration.traffic import Clients, Connection, backend
+from tests.plugins.announce_bgp.network import wait_for
+from tests.plugins.proxy_http.authority import Authority
+
+from kubevip.control import Client
+from kubevip.errors import KubevipError
+from kubevip.testing import free_port
+
+pytestmark = pytest.mark.slow
+
+
+def request(folder, verb, **arguments):
+    with suppress(KubevipError):
+        return Client(folder / "state", timeout_seconds=60).request(verb, arguments)
+    return {}
+
+
+@contextmanager
+def running(folder, *balancers):
+    named = [{"name": f"lb{it['port']}", "bindTo": "all", **it} for it in balancers]
+    (folder / "file").write_text(json.dumps({"apiVersion": "kubevip/v1", "loadBalancers": named}))
+    command = [sys.executable, "-m", "kubevip_keeper", "run", "--config", folder / "file", "--node", "n1"]
+    command += ["--state-dir", folder / "state", "--plugins", "tcp,http"]
+    with (
+        (folder / "out").open("w") as out,
+        (folder / "log").open("w") as log,
+        subprocess.Popen(command, stdout=out, stderr=log) as process,
+    ):
+        try:
+            wait_for(lambda: len(request(folder, "status").get("listeners", ())) == len(balancers))
+            yield
+        finally:
+            process.terminate()
+
+
+def upgrade(folder):
+    """Let the daemon become the same version anew."""
+    request(folder, "upgrade", software="another", program=sys.executable)  # the exec ends the connection
+    wait_for(lambda: "has taken over" in (folder / "log").read_text(), explain=(folder / "log").read_text)
+
+
+def is_open(connection):
+    with suppress(OSError):
+        return connection.ask()[0] == 200
+    return False
+
+
+def test_upgrade_keeps_connections_checks_and_certificates(tmp_path):
+    """Only a written `drain` ends connections."""
+    authority, roles, is_checked = Authority(tmp_path), {"a": 200, "b": 503}, [True]
+    certificate, context = authority.issue("shop.example"), authority.client()
+    context.check_hostname = False
+
+    def role(name):
+        def answer(head):
+            if b"/primary" not in head:
+                return roles[name], name.encode()
+            while not is_checked[0]:
+                time.sleep(0.05)  # noqa: TID251
+            return roles[name], b""
+
+        return answer
+
+    with ExitStack() as stack:
+        ports = [stack.enter_context(backend(0, host="127.0.0.1", answer=role(name))) for name in roles]
+        backends = [{"address": "127.0.0.1", "port": port} for port in ports]
+        slow = {"type": "http", "path": "/primary", "interval": "10m", "timeout": "10m"}
+        lasting, brief, secure = (("127.0.0.1", free_port()) for _ in range(3))
+        tls = {"certificates": [{"certFile": str(certificate)}]}
+        balancers = (
+            {"type": "tcp", "port": lasting[1], "backends": backends, "healthCheck": slow},
+            {"type": "tcp", "port": brief[1], "backends": backends[:1], "drain": "1s"},
+            {"type": "http", "port": secure[1], "backends": backends, "healthCheck": slow, "http": {"tls": tls}},
+        )
+        stack.enter_context(running(tmp_path, *balancers))
+        kept, cut = (stack.enter_context(closing(Connection(it))) for it in (lasting, brief))
+        clients = stack.enter_context(closing(Clients(lambda: Connection(secure, context))))
+        assert (is_open(kept), is_open(cut), clients.take_failures()) == (True, True, [])
+        certificate.write_text("")
+        is_checked[0] = False  # the new version gets no answer, and has to know the results
+        upgrade(tmp_path)
+        wait_for(lambda: not is_open(cut))
+        assert (is_open(kept), clients.take_failures()) == (True, [])
+        is_checked[0] = True
+
+
+def test_old_workers_obey_close_connections(tmp_path):
+    status = [200]
+    with backend(0, host="127.0.0.1", answer=lambda head: (status[0] if b"/primary" in head else 200, b"")) as port:
+        check = {"type": "http", "path": "/primary", "interval": "1s", "fall": 2, "closeConnections": True}
+        place, backends = ("127.0.0.1", free_port()), [{"address": "127.0.0.1", "port": port}]
+        balancer = {"type": "tcp", "port": place[1], "backends": backends, "healthCheck": check}
+        with running(tmp_path, balancer), closing(Connection(place)) as kept:
+            assert is_open(kept)
+            upgrade(tmp_path)
+            wait_for(lambda: request(tmp_path, "status")["listeners"][0]["connections"] == 1)
+            assert is_open(kept)
+            status[0] = 503
+            wait_for(lambda: not is_open(kept))
+
+
+def test_access_log_goes_to_the_standard_output(tmp_path):
+    with backend(0, host="127.0.0.1") as port:
+        place, backends = ("127.0.0.1", free_port()), [{"address": "127.0.0.1", "port": port}]
+        balancer = {
+            "type": "http",
+            "port": place[1],
+            "backends": backends,
+            "http": {"accessLog": {"file": "/dev/stdout"}},
+        }
+        with running(tmp_path, balancer), closing(Connection(place)) as connection:
+            assert is_open(connection)
+            wait_for(lambda: '"GET /shop HTTP/1.1" 200' in (tmp_path / "out").read_text())
