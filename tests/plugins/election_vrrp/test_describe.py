@@ -58,7 +58,7 @@ def test_bad_keys_are_refused(keys, message) -> None:
         ({"id": 1, "members": [{"name": "lb1"}]}, (VIP,), Severity.WARNING, "none of the members (lb1)"),
         ({"id": 1, "members": CLOSE, "weight": 2}, (VIP,), Severity.WARNING, "a failed check moves nothing"),
         ({"id": 1, "version": 2, "password": "123456789"}, (VIP,), Severity.WARNING, "first 8 bytes"),
-        ({"id": 1, "version": 2, "passwordFile": "/no/file"}, (VIP,), Severity.WARNING, "the election waits for it"),
+        ({"id": 1, "version": 2, "passwordFile": "/no/file"}, (VIP,), Severity.ERROR, "/no/file cannot be used"),
     ],
 )
 def test_check_finds_what_would_go_wrong(keys, vips, severity, message) -> None:

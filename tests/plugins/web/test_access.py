@@ -96,7 +96,8 @@ def test_token_that_is_none_is_refused_and_not_told(tmp_path: Path, content: byt
 
 def test_plan_says_where_the_page_is(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "config.yaml"
-    file.write_text('apiVersion: kubevip/v1\nobservers: {web: {listen: "[::]:2114", tokenFile: /etc/kubevip/token}}\n')
+    (token := tmp_path / "token").write_text("a-token-of-some-length")
+    file.write_text(f'apiVersion: kubevip/v1\nobservers: {{web: {{listen: "[::]:2114", tokenFile: {token}}}}}\n')
     assert main(["plan", str(file)]) == 0
     assert capsys.readouterr().out.splitlines()[1:] == [
         "observers   web  serves a page at http://[::]:2114/",

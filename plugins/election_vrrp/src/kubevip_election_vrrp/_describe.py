@@ -31,7 +31,7 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
     priority = rank_of(config.priority_of(config.member(outlook.node_name)), weight=config.weight).priority
     lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
     firewall, openings = list[str](), list[Opening]()
-    problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config)]
+    problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config, outlook)]
     for index, router in enumerate(config.all_routers):
         path, vips = ("routers", index) if config.routers else (), _vips_of(router, outlook)
         listed = list_addresses(router, config, vips, outlook.machine)
@@ -85,13 +85,12 @@ def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]
             )
 
 
-def _check_password(config: VrrpConfig) -> Iterator[Problem]:
+def _check_password(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
     key = "password" if config.password_file is None else "passwordFile"
-    try:
-        if len(config.read_password()) > PASSWORD_BYTES:
-            yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
-    except OSError as error:
-        yield _warning(f"{config.password_file}: {error.strerror}; the election waits for it", key)
+    if problems := outlook.try_file(key, config.password_file, lambda _: config.read_password()):
+        yield from problems
+    elif len(config.read_password()) > PASSWORD_BYTES:
+        yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
 
 
 async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:

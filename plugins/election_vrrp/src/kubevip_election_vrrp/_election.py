@@ -34,6 +34,7 @@ logger = logging.getLogger("kubevip.vrrp")
 _LONGEST_URGENT_SECONDS, _FIFO_PRIORITY = 0.2, 1
 _TOO_QUICK = "a keepalived may take over before this node has withdrawn; lengthen `interval`"
 _HANDOVER_MARGIN_SECONDS = 2.0  # for the other services to get ready
+_PASSWORD_SECONDS = 2.0  # from one reading of `passwordFile` to the next
 
 
 class NoPassword(Awaited, ElectionError):
@@ -62,6 +63,8 @@ async def open_election(config: VrrpConfig, host: Host, network: Network | None 
     async with host.urgent(_FIFO_PRIORITY) if is_urgent else nullcontext(), create_task_group() as tg:
         if config.gateway is not None:
             tg.start_soon(election.watch_gateway, config.gateway)
+        if config.password_file is not None:
+            tg.start_soon(election.follow_password)
         yield election
         tg.cancel_scope.cancel()
 
@@ -74,7 +77,7 @@ class Vrrp:
     def __init__(self, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
         self._config, self._password, self._host, self._network = config, password, host, network
         self._candidates: dict[str, Candidate] = {}
-        self._gateway_problem = ""
+        self._gateway_problem = self._password_problem = ""
         before = cast("Mapping[str, float]", {} if host.handed_over is None else host.handed_over.state["held_until"])
         self._held_until = {group: until - time.monotonic() + current_time() for group, until in before.items()}
 
@@ -109,6 +112,21 @@ class Vrrp:
             candidate.config = config
             candidate.wake()
         return True
+
+    async def follow_password(self) -> None:
+        """Use the content of `passwordFile` whenever it has changed, until cancelled; a broken file changes nothing."""
+        while True:
+            await sleep(_PASSWORD_SECONDS)
+            try:
+                password, why = await in_background(self._config.read_password), "it is empty"
+            except OSError as error:
+                password, why = b"", str(error.strerror)
+            is_broken = not password and bool(self._password)
+            self._password_problem = f"{self._config.password_file} cannot be used ({why})" if is_broken else ""
+            if password and password != self._password:
+                self._password = password
+                for port in (port for candidate in self._candidates.values() for port in candidate.ports):
+                    port.set_password(password)
 
     async def watch_gateway(self, configured: IPv4Address | str) -> None:
         """Keep this node unfit while its gateway does not answer, until cancelled."""
@@ -173,6 +191,7 @@ class Vrrp:
         stranger = self._config.explain_stranger(self._host.node_name)
         problems = [
             ProblemDetail("vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "see to that path"),
+            ProblemDetail("vrrp-password", (), self._password_problem, "its old content stays in use", "mend the file"),
             ProblemDetail("vrrp-stranger", (self._host.node_name,), stranger, "another node may be preferred"),
         ]
         problems += [problem for _, _, port in ports for problem in port.problems()]

@@ -212,6 +212,11 @@ class Port:
         until = current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
         self._mismatches[mismatch.key] = _Shown(problem, source, until)
 
+    def set_password(self, password: bytes) -> None:
+        """Send and expect another password from now on."""
+        advert = make_advert(self._router, self._config, (), password)
+        self.advert = evolve(advert, addresses=self.advert.addresses)
+
     def _list_addresses(self) -> None:
         assert self._machine is not None  # it was read before the socket was opened
         listed = list_addresses(self._router, self._config, self._vips, self._machine)

@@ -31,13 +31,17 @@ async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
 
 
 def describe_web(config: WebConfig, outlook: Outlook) -> Description:
-    """Say where the page is, and which port has to be open for it."""
+    """Say where the page is, and which port has to be open for it; try the token."""
+    from kubevip_web._observer import read_token
+
+    problems = outlook.try_file("tokenFile", config.token_file, read_token)
     lines = (f"serves a page at http://{config.listen}/",)
     if config.address.is_loopback:
-        return Description(lines=lines)
+        return Description(lines=lines, problems=problems)
     own = () if config.address.is_unspecified else (config.address,)
     return Description(
         lines=lines,
+        problems=problems,
         firewall=(f"in {config.port}/tcp from people who look at the page, and from the other members",),
         openings=(Opening(purpose="the status page", port=config.port, destinations=own),),
     )
