@@ -91,15 +91,18 @@ class Listeners:
 
     def add(self, balancer: LoadBalancer) -> str | None:
         """Add the sockets of `balancer` unless one of them is taken; then return the reason."""
-        addresses: list[IPAddress | None] = [self._vips[name].socket_address for name in balancer.bind_to] or [None]
+        addresses = [self._vips[name].socket_address for name in balancer.bind_to] or [balancer.own_address]
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
         taken = self._taken.setdefault((transport_of(balancer.protocol), balancer.port), {})
         for address in addresses:
-            in_the_way = (taken.get(address), taken.get(None)) if address is not None else tuple(taken.values())
+            if address is None or address.is_unspecified:
+                in_the_way = [it for at, it in taken.items() if not at or not address or at.version == address.version]
+            else:
+                in_the_way = [taken.get(at, "") for at in (address, type(address)(0), None)]
             clashing = next(filter(None, in_the_way), None)
             if clashing is not None:
                 return f"{clashing} listens on {_show(address, balancer.port)} already"
-        own = {str(address) for address in addresses} if balancer.bind_to else self._members
+        own = {str(it) for it in addresses if it and not it.is_unspecified} or self._members
         for backend in balancer.backends:
             if backend.port == balancer.port and backend.address in own:
                 return f"its backend {backend} is its own listener"

@@ -6,6 +6,7 @@ other objects stay. `judgement` decides whether a problem leaves out one object 
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -300,8 +301,14 @@ class _Resolver:
         names = {
             str(vip.address): f": that is the address of {vip.name!r}, write its name" for vip in self.desired.vips
         }
-        for balancer in self.desired.load_balancers:
-            places = balancer.places
+        for written in self.desired.load_balancers:
+            balancer, places = written, written.places
+            if own := [_parse(it) for it in written.bind_to if it not in configured and it not in names and _parse(it)]:
+                balancer = evolve(written, bind_to=(), own_address=own[0])
+                if written.bind_to[1:]:
+                    self._add_problems(
+                        places.problem("an address of the node stands alone: add a load balancer", "bindTo")
+                    )
             bound = tuple(name for name in balancer.bind_to if name in vips)
             for index, name in enumerate(balancer.bind_to):
                 if name in vips:
@@ -392,3 +399,10 @@ class _Resolver:
 def _place_of(address: IPAddress, interface: str = "") -> tuple[IPAddress, str]:
     """Return a key that no two virtual IPs may share; a link-local address includes its interface (RFC 4007)."""
     return address, interface if address.version == 6 and address.is_link_local else ""
+
+
+def _parse(text: str) -> IPAddress | None:
+    try:
+        return ip_address(text)
+    except ValueError:
+        return None

@@ -33,8 +33,9 @@ if TYPE_CHECKING:
 class Listener:
     """One socket to listen on and relay from.
 
-    `address` None means every address of the machine, IPv4 and IPv6. `tenure` is set on a listener that is bound to a
-    virtual IP: ask it before binding. `options` has the item's structured options for the provider, or None.
+    `address` None means every address of the machine, IPv4 and IPv6; 0.0.0.0 and :: mean every address of that family.
+    `tenure` is set on a listener that is bound to a virtual IP: ask it before binding.
+    `options` has the item's structured options for the provider, or None.
     `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
     After an upgrade the connections from before it may go on for `upgrade_drain_seconds`.
     """

@@ -188,6 +188,8 @@ class LoadBalancer:
     proxy: str
     port: int
     bind_to: tuple[str, ...] = ()
+    own_address: IPAddress | None = None
+    """Without `bind_to`: the one address of the node to listen on. 0.0.0.0 and :: mean all of that family."""
     backends: tuple[Backend, ...] = ()
     health_check: Section | BackendCheck | None = None
     backend_sources: tuple[str, ...] = ()

@@ -60,7 +60,7 @@ def socket_of(balancer: LoadBalancer) -> str:
 
 
 class ListenerTask:
-    """Serve one load balancer on all addresses (`address` None), or in every tenure on one, until it is to leave.
+    """Serve one load balancer all the time (`address` None), or in every tenure on a virtual IP, until it is to leave.
 
     `settled` is set once it listens, or failed to for the first time; there is a new one for each tenure.
     """
@@ -76,6 +76,7 @@ class ListenerTask:
     ) -> None:
         self.settled = Event()
         self._backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
+        self._is_bound, address = address is not None, address or balancer.own_address
         self._balancer, self._address, self._proxy = balancer, address, proxy
         self._store, self._rng, self._report_health = context.store, context.rng, report
         host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
@@ -107,7 +108,7 @@ class ListenerTask:
 
     async def run(self) -> None:
         """Keep the listener listening, or on standby, until cancelled or asked to leave."""
-        serve = partial(self._serve, tenure=None) if self._address is None else self._serve_in_tenures
+        serve = self._serve_in_tenures if self._is_bound else partial(self._serve, tenure=None)
         try:
             with self._scope:
                 await supervise(
@@ -122,7 +123,7 @@ class ListenerTask:
     def edit(self, balancer: LoadBalancer) -> bool:
         """Go on as `balancer`; return False if that takes a restart."""
         before, active = self._balancer, self._standby or self._serving
-        if socket_of(balancer) != socket_of(before):
+        if socket_of(balancer) != socket_of(before) or balancer.own_address != before.own_address:
             return False
         if evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=()):
             if not supports(active, SupportsEdits) or not active.edit(self._listener(balancer, self._tenure)):
@@ -233,7 +234,7 @@ class ListenerTask:
                 self._show(is_listening=False, health=ListenerHealth())
 
     def _report_serving(self) -> None:
-        level = logging.DEBUG if self._address is not None and self._store.has_many_addresses else logging.INFO
+        level = logging.DEBUG if self._is_bound and self._store.has_many_addresses else logging.INFO
         logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
         self._report(self._health)  # the proxy may have reported while it was entered
         self.settled.set()
@@ -283,7 +284,7 @@ class ListenerTask:
     def _show(self, *, is_listening: bool, health: ListenerHealth) -> None:
         if self._is_leaving:
             return
-        if self._address is not None and self._tenure is None and not health.problem:
+        if self._is_bound and self._tenure is None and not health.problem:
             self._forget()  # the address is on another node, and the listener is ready
             return
         self._store.listeners[self._balancer.name, self._on] = ListenerStatus(

@@ -25,6 +25,7 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
     """
     problems = [problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)]
     for balancer in outlook.load_balancers:
+        problems += _judge_own_address(balancer, outlook, is_translated=workers == "kernel")
         if isinstance(check := balancer.health_check, BackendCheck) and check.ca_file is not None:
             problems += find_broken_files(balancer, "healthCheck", [(("caFile",), (str(check.ca_file),))], outlook)
     if not uses_paths:
@@ -37,11 +38,27 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
     )
 
 
+def _judge_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_translated: bool) -> Iterator[Problem]:
+    if (own := balancer.own_address) is None:
+        return
+    if is_translated:
+        yield balancer.places.problem(
+            "the kernel balances on virtual IPs or on all: name them, or use proxy tcp", "bindTo"
+        )
+    elif not own.is_unspecified and not own.is_loopback and not outlook.machine.device_of(own):
+        message = f"{own} is no virtual IP and no address of this machine: clients reach it only on a node that has it"
+        yield balancer.places.problem(message, "bindTo", severity=Severity.WARNING)
+
+
 def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> Iterator[Opening]:
     """Yield what the firewall's input has to let pass. Translated packets get there only for a backend that is here."""
     purpose, protocol = f"load balancer {balancer.name!r}", "udp" if balancer.protocol == "udp" else "tcp"
+    if (place := balancer.own_address) and place.is_loopback:
+        return
     if not is_translated:
-        addresses = tuple(vip.address for vip in _vips(balancer, outlook))
+        addresses = (
+            (place,) if place and not place.is_unspecified else tuple(it.address for it in _vips(balancer, outlook))
+        )
         yield Opening(purpose=purpose, protocol=protocol, port=balancer.port, destinations=addresses)
         return
     for backend in balancer.backends:
@@ -86,9 +103,11 @@ def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
 
 
 def _line(balancer: LoadBalancer, workers: int | str) -> str:
-    on = ", ".join(balancer.bind_to) or "every address"
+    on = ", ".join(balancer.bind_to) or balancer.own_address or "every address"
+    given = [f"those of source {name}" for name in balancer.backend_sources]
+    backends = " and ".join([show_backends(balancer.backends), *given] if balancer.backends or not given else given)
     where = "worker" if workers == 1 else workers if workers == "kernel" else f"{workers} workers"
-    return f"{_port(balancer)} on {on} -> {show_backends(balancer.backends)} ({where})"
+    return f"{_port(balancer)} on {on} -> {backends} ({where})"
 
 
 def _port(balancer: LoadBalancer) -> str:
@@ -97,7 +116,7 @@ def _port(balancer: LoadBalancer) -> str:
 
 def _to(balancer: LoadBalancer, outlook: Outlook) -> str:
     addresses = [str(vip.address) for vip in _vips(balancer, outlook)]
-    return " ".join(addresses) or ("every address" if not balancer.bind_to else ", ".join(balancer.bind_to))
+    return " ".join(addresses) or ", ".join(balancer.bind_to) or str(balancer.own_address or "every address")
 
 
 def _vips(balancer: LoadBalancer, outlook: Outlook) -> list[VirtualIP]:

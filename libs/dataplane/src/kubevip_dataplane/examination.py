@@ -43,5 +43,5 @@ def _ports(outlook: Outlook) -> Iterator[Finding]:
 
 def _holder(balancer: LoadBalancer, outlook: Outlook) -> str:
     bound = [vip.socket_address for vip in outlook.vips if vip.name in balancer.bind_to]
-    addresses: list[IPAddress | None] = [*bound] or [None]
+    addresses: list[IPAddress | None] = [*bound] or [balancer.own_address]
     return next(filter(None, (find_holder(address, balancer.port) for address in addresses)), "")

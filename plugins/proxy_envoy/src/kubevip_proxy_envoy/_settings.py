@@ -70,7 +70,7 @@ class Settings:
         }
         listeners = [listener(name, options, files, log)]
         if options.http3:
-            place = str(self.address or ("::" if has_ipv6() else "0.0.0.0"))
+            place = str(self.address or ("" if has_ipv6() else "0.0.0.0"))
             listeners.append(quic_listener(self.listener_names(name)[1], name, place, self.port, options, files, log))
         made = cluster(name, self.backends, options, self.check, files, authorities)
         return Resources(listeners, routes(name, self.port, options), made)

@@ -142,11 +142,11 @@ def _open_at(
         if is_shared:
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:
-            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(host != "::"))
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(listener.address is not None))
             opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
         else:
             opened.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
-        if listener.address is not None:
+        if listener.address is not None and not listener.address.is_unspecified:
             _outlive_address(opened, family)
         opened.bind((host, listener.port, 0, _number_of(device)) if device else (host, listener.port))
     except BaseException:

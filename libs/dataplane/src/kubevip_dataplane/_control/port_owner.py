@@ -33,6 +33,8 @@ class ListeningSocket:
             return False
         if address is None or self.address == address:
             return True
+        if address.is_unspecified:
+            return self.address.version == address.version
         return self.address.is_unspecified and (self.address.version == address.version or self.address.version == 6)
 
     def __str__(self) -> str:

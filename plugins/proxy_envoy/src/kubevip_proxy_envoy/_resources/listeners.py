@@ -64,10 +64,11 @@ def quic_listener(
 ) -> Resource:
     """Return the listener `name` for HTTP/3, whose requests go to `cluster`.
 
+    An empty `address` means every address of both families.
     The listener is bound before its address is on this machine; until then no packet reaches it.
     """
     assert options.tls is not None  # `EnvoyOptions` checks that
-    place = {"protocol": "UDP", "address": address, "port_value": port, "ipv4_compat": address == "::"}
+    place = {"protocol": "UDP", "address": address or "::", "port_value": port, "ipv4_compat": not address}
     encryption = extension(
         "quic",
         "transport_sockets.quic.v3.QuicDownstreamTransport",
