@@ -309,9 +309,9 @@ class SupportsHandover(Protocol):
 class SupportsFitness(Protocol):
     """An election that learns every node's `Candidacy.fitness` and moves a group to the fittest by itself.
 
-    A fitness of 0 means that the node is unfit, or can hold nothing of the group; below 50, that it cannot hold all of
-    it. Only that is a reason to move a group, and only to a node that can hold more. For an election without it the
-    core lets an unfit leader release and stand aside for a while.
+    A fitness of 0 means that the node is unfit, or can hold nothing of the group. From 1 to 49 it says how much the
+    node serves, where 1 is no client; from 50 on it serves all. A group moves only to a node whose `min(fitness, 50)`
+    is higher than the holder's. Without this protocol the core lets an unfit leader release and stand aside.
     """
 
     @property

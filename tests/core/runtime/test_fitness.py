@@ -11,10 +11,12 @@ from anyio import create_task_group, current_time, sleep
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kubevip import Health, Level
-from kubevip._runtime.leadership.fitness import LONGEST_RISE_SECONDS, PARTLY_FIT, RISE_SECONDS, STEADY_SECONDS, Fitness
+from kubevip import Health, Latest, Level
+from kubevip._runtime.leadership.fitness import LONGEST_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS, Fitness
 
 pytestmark = pytest.mark.anyio
+
+PARTLY_FIT = 46  # one address or port is lost
 
 GOOD, DEGRADED, FAILED = (Health(level=level, reason=level.name.lower()) for level in reversed(Level))
 
@@ -310,17 +312,78 @@ async def test_address_that_moves_no_group_counts_as_degraded() -> None:
     assert fitness.value.value == 0
 
 
-async def test_second_choice_is_fitter_than_a_drained_node_and_differs_from_a_failed_address() -> None:
-    def state() -> tuple[int, bool, bool]:
-        return fitness.value.value, fitness.is_drained.value, fitness.is_second_choice.value
+# Comparing nodes
 
-    async with running() as fitness:
-        fitness.limit("source")
-        assert state() == (PARTLY_FIT, False, True)
-        fitness.report("source", FAILED)
-        assert state() == (0, True, False)
-        fitness.forget("source")
-        for address in ("vip api", "vip web"):
-            fitness.expect(address)
-        fitness.report("vip api", FAILED)
-        assert state() == (PARTLY_FIT, False, False)
+
+LOST = Health(level=Level.DEGRADED, reason="lost", shortfall=1, settle_seconds=5)
+
+
+def with_ports(lost: int, total: int, tenure: Any = None) -> Fitness:
+    fitness = Fitness(tenure)
+    fitness.expect("vip web")
+    for number in range(total):
+        fitness.report(f"listener {number}", LOST if number < lost else Health(), address="vip web")
+    return fitness
+
+
+async def test_each_further_lost_port_makes_a_node_less_fit() -> None:
+    values = [with_ports(lost, 1000).value.value for lost in (0, 1, 2, 3, 4, 10, 100, 999, 1000)]
+    assert values == sorted(set(values), reverse=True)
+    assert (values[0], values[-1]) == (100, 1)
+
+
+async def test_address_that_is_down_loses_all_its_ports() -> None:
+    down, other = with_ports(0, 3), with_ports(2, 3)
+    for fitness in (down, other):
+        fitness.expect("vip api")
+    down.refuse("vip web", "no such device", is_foreseen=True)
+    assert 1 < down.value.value < other.value.value
+
+
+@pytest.mark.parametrize(("has_many_holders", "value"), [(False, 47), (True, 100)])
+async def test_lost_router_counts_only_against_a_single_holder(has_many_holders: bool, value: int) -> None:
+    fitness = with_ports(0, 1)
+    fitness.has_many_holders = has_many_holders
+    fitness.report("vip web", Health(shortfall=0.5))
+    assert fitness.value.value == value
+
+
+async def test_source_lowers_the_fitness_without_a_problem() -> None:
+    fitness, seen = with_ports(0, 1), []
+    for choice in ({"is_second": True}, {"is_last": True}, {"is_drained": True, "is_second": True}, {}):
+        fitness.set_choice(**choice)
+        seen.append((fitness.value.value, fitness.is_drained.value, fitness.is_second_choice.value, fitness.reason))
+    assert seen == [(25, False, True, ""), (2, False, False, ""), (0, True, False, ""), (100, False, False, "")]
+
+
+async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
+    tenure: Any = Latest(object())
+    fitness, seen = with_ports(1, 2, tenure), []
+    async with create_task_group() as tg:
+        tg.start_soon(fitness.run)
+        for health, seconds in ((LOST, 4.9), (LOST, 0.2), (Health(), 0.01), (LOST, 1)):
+            fitness.report("listener 0", health, address="vip web")
+            await sleep(seconds)
+            seen.append(fitness.value.value)
+        tenure.set(None)
+        tg.cancel_scope.cancel()
+    assert [*seen, fitness.value.value] == [100, 46, 100, 100, 46]
+
+
+async def test_standby_offers_nothing_after_one_bad_answer() -> None:
+    tenure: Any = Latest(None)
+    fitness = Fitness(tenure)
+    fitness.report_check("health check", None, is_doubted=True)
+    assert (fitness.value.value, fitness.offered.value) == (100, 0)
+    tenure.set(object())
+    assert fitness.offered.value == 100
+    fitness.report_check("health check", "refused", is_doubted=True)
+    assert (fitness.offered.value, fitness.without_checks.value, fitness.passes_checks.value) == (0, 100, False)
+
+
+async def test_weights_of_checks_add_up_and_go_with_them() -> None:
+    fitness = Fitness()
+    for part, weight in (("one", 2), ("two", -20), ("one", 0), ("three", 5)):
+        fitness.report_weight(part, weight)
+    fitness.forget("three")
+    assert (fitness.weights.value, fitness.value.value) == (-20, 100)

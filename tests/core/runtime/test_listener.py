@@ -178,7 +178,7 @@ async def test_listener_tries_a_taken_port_again(rig: Rig) -> None:
         tg.start_soon(task.run)
         await task.settled.wait()
         assert rig.shown == [("shop", "*:80", False, "*:80 is taken by process 42")]
-        assert rig.health == [Health(level=Level.DEGRADED, reason="*:80 is taken by process 42")]
+        assert [(it.reason, it.shortfall) for it in rig.health] == [("*:80 is taken by process 42", 1)]
         rig.proxy.fake.refusal = None
         await sleep(2)
         assert rig.shown == [("shop", "*:80", True, "")]

@@ -40,7 +40,7 @@ from kubevip import (
     VirtualIP,
 )
 from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._runtime.leadership.fitness import PARTLY_FIT, RISE_SECONDS
+from kubevip._runtime.leadership.fitness import RISE_SECONDS
 from kubevip.errors import AnnounceError, ProxyError
 
 pytestmark = pytest.mark.anyio
@@ -154,7 +154,7 @@ async def test_node_is_partly_fit_when_it_cannot_announce_one(rig: Rig) -> None:
     rig.inner.prepare = prepare
     api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
     async with rig.running(rig.resolved(API, api6)):
-        assert rig.election.candidacies["api"].fitness.value == PARTLY_FIT
+        assert rig.election.candidacies["api"].fitness.value == 46
         await rig.change(rig.resolved(api6))
         assert rig.election.candidacies["api"].fitness.value == 100
 

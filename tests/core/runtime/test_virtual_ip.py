@@ -382,7 +382,7 @@ async def test_node_is_less_fit_when_a_listener_cannot_stand_by(ready_rig: Rig) 
         tg.start_soon(rig.task(API, PORT).run)
         await sleep(1)
         assert (rig.fitness.value.value, rig.fitness.reason) == (
-            50,
+            1,
             "listener port of vip api: 192.0.2.1:6443 is taken",
         )
         tg.cancel_scope.cancel()
@@ -403,7 +403,7 @@ async def test_listener_that_cannot_listen_delays_nothing(ready_rig: Rig) -> Non
         await sleep(0.1)
         assert rig.record.words == ["unready port", "address announce api", "arp announce api"]
         assert [status.health.problem for status in rig.store.snapshot().listeners] == ["192.0.2.1:6443 is taken"]
-        assert rig.fitness.value.value == 50
+        assert rig.fitness.value.value == 1
         rig.proxy.deafness = None
         await sleep(3)
         assert rig.record.words[3:] == ["ready port", "listen port", "relay port"]

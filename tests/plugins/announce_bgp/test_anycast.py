@@ -67,6 +67,8 @@ async def test_unfit_node_keeps_its_routes_as_the_last_resort(tmp_path):
         candidacy.fitness.set(0)
         assert await states_at(last, 0.01, 60) == [(0, False)] * 2
         candidacy.fitness.set(25)
+        assert await states_at(last, 0.01) == [(25, False)]
+        candidacy.fitness.set(50)
         assert await states_at(last, 0.01) == [(None, False)]
 
 
@@ -164,7 +166,7 @@ async def test_second_choice_keeps_its_routes_with_the_worst_preference(tmp_path
         for is_second_choice in (False, True, False):
             app.set(evolve(desired, groups=(evolve(group, is_second_choice=is_second_choice),)))
             await sleep(10)
-        assert ranks == [None, 0, None]
+        assert ranks == [None, 25, None]
 
 
 @pytest.mark.parametrize(("seconds", "is_good", "announced"), [(1.5, True, [1.5]), (1.5, False, []), (60, True, [4.0])])

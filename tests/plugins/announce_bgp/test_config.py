@@ -111,10 +111,10 @@ def test_next_hops_come_from_the_device_of_the_source(own, more, next_hops):
     assert _find_next_hops(peer, ip_address(own[0].partition("/")[0]), lambda: machine) == next_hops
 
 
-def look(tmp_path, *vips, bfd="{}"):
+def look(tmp_path, *vips, bfd="{}", when_unfit="withdraw"):
     (tmp_path / "config.yaml").write_text(
         f"""apiVersion: kubevip/v1
-elections: {{anycast: {{}}}}
+elections: {{anycast: {{whenUnfit: {when_unfit}}}}}
 announcers: {{bgp: {{asn: 65001, peers: [{{name: rack, {PEER}, bfd: {bfd}}}]}}}}
 virtualIPs: [{", ".join(f"{{name: v{number}, {it}}}" for number, it in enumerate(vips))}]
 """
@@ -122,12 +122,33 @@ virtualIPs: [{", ".join(f"{{name: v{number}, {it}}}" for number, it in enumerate
     return survey(Options(config=tmp_path / "config.yaml", node="n1"), PluginRegistry.load())
 
 
+def test_check_warns_that_a_kernel_route_cannot_be_demoted(tmp_path):
+    (problem,) = look(tmp_path, "address: 192.0.2.1, announce: [route]", when_unfit="demote").problems
+    assert "set whenUnfit: withdraw" in problem.message
+
+
+@pytest.mark.parametrize(
+    ("election", "bfd", "asks"), [("single", "null", True), ("single", "{}", False), ("anycast", "null", False)]
+)
+def test_check_asks_for_bfd_between_racks_with_one_holder(tmp_path, election, bfd, asks):
+    peers = ", ".join(f"{{address: 10.0.{it}.1, asn: 1, nodes: [n{it}], bfd: {bfd}}}" for it in (1, 2))
+    (tmp_path / "config.yaml").write_text(
+        f"""apiVersion: kubevip/v1
+elections: {{{election}: {{}}}}
+announcers: {{bgp: {{asn: 65001, peers: [{peers}]}}}}
+virtualIPs: [{{name: web, address: 192.0.2.1, announce: [bgp]}}]
+"""
+    )
+    found = survey(Options(config=tmp_path / "config.yaml", node="n1"), PluginRegistry.load())
+    assert ["add `bfd: {}`" in it.message for it in found.problems] == [True] * asks
+
+
 def test_plan_names_routes_peers_and_ports(tmp_path):
     found = look(tmp_path, "address: 192.0.2.1, announce: [route, {bgp: {also: [{aggregationLength: 24}]}}]")
     said = [it.description for it in found.answers if it.group is not None]
     assert tuple(line for it in said for line in it.lines) == (
         "table 198 += 192.0.2.1/32 (protocol 248)",
-        "BGP 192.0.2.1/32 192.0.2.0/24 to rack (10.0.0.1, AS 65000, BFD 100 ms x 3)",
+        "BGP 192.0.2.1/32, 192.0.2.0/24 to rack (10.0.0.1, AS 65000, BFD 100 ms x 3)",
     )
     assert [port for it in said for port in it.firewall] == ["out 179/tcp to 10.0.0.1", "in 3784/udp from 10.0.0.1"]
     assert found.problems == ()

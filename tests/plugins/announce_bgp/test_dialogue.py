@@ -101,7 +101,7 @@ def test_renewal_sends_the_router_nothing():
     [
         (7, f"{PLAIN} med {WORST_MED - 7}"),
         (WORST_MED + 7, f"{PLAIN} med {WORST_MED - 7}"),
-        (0, f"{PLAIN} med {WORST_MED} local-preference 0 community [ 65535:0 ]"),
+        (0, f"{PLAIN} med {WORST_MED} as-path [ {'1 ' * 13}] local-preference 0 community [ 65535:0 ]"),
     ],
 )
 def test_rank_becomes_the_med(rank, attributes):
@@ -113,6 +113,23 @@ def test_rank_becomes_the_med(rank, attributes):
     assert bench.routes() == {"192.0.2.1/32": attributes}
     bench.hold(rank=rank, is_draining=True)
     assert bench.routes() == {}
+
+
+@pytest.mark.parametrize(
+    ("keys", "rank", "med", "length"),
+    [
+        ({"med": 5, "prepend": 2}, None, 5, 3),
+        ({"med": 5, "prepend": 2}, 46, WORST_MED - 46, 14),
+        ({"is_last_choice": True}, None, WORST_MED, 13),
+    ],
+)
+def test_demotion_outweighs_the_configured_preference(keys, rank, med, length):
+    inner = B._replace(asn=B.local_asn)
+    bench = Bench(A, inner)
+    bench.order("hold", tenure=1, lease=1, until=9, rank=rank, is_draining=False, is_demoted=rank is not None)
+    bench.order("put", tenure=1, routes={"x": [Route("192.0.2.1/32", **keys)]})
+    assert f"med {med} as-path [ {'1 ' * length}]" in bench.routes(A)["192.0.2.1/32"]
+    assert "as-path" not in bench.routes(inner)["192.0.2.1/32"]
 
 
 def test_aggregate_stays_until_its_last_address_goes():

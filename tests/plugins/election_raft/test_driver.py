@@ -16,7 +16,6 @@ from anyio import Event, create_task_group, fail_after, sleep, wait_all_tasks_bl
 from anyio.lowlevel import checkpoint
 from attrs import evolve
 
-from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, NoOp, Saved
 from kubevip_election_raft._consensus.values.messages import (
@@ -32,6 +31,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
+from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_netfilter.clock import Clock
 
@@ -239,13 +239,13 @@ async def test_answer_that_needs_no_disk_leaves_at_once() -> None:
     assert rig.sent[1] == PromiseResponse(round=1, incarnation=1)
 
 
-async def test_disk_that_refuses_ends_the_run_and_nothing_is_sent() -> None:
-    rig = Rig(error=ElectionError("cannot write: No space left on device"))
+async def test_damaged_state_ends_the_run_and_nothing_is_sent() -> None:
+    rig = Rig(error=StorageError("the state is damaged"))
     rig.disk.turns.put(None)
     rig.receive(VOTE)
     with pytest.raises(ExceptionGroup) as caught:
         await rig.driver.run()
-    assert [str(error) for error in caught.value.exceptions] == ["cannot write: No space left on device"]
+    assert [str(error) for error in caught.value.exceptions] == ["the state is damaged"]
     assert rig.events == []
 
 

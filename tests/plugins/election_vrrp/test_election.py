@@ -54,7 +54,15 @@ async def test_backup_names_the_holder_and_sends_nothing(tmp_path) -> None:
         assert all(it.needs_probes for it in first.reports)
         assert second.election.status() == {
             "routers": [
-                {"id": 51, "group": "web", "device": "e0", "state": "backup", "priority": 100, "holder_priority": 150}
+                {
+                    "id": 51,
+                    "group": "web",
+                    "device": "e0",
+                    "state": "backup",
+                    "priority": 100,
+                    "effective_priority": 100,
+                    "holder_priority": 150,
+                }
             ],
             "warnings": [],
             "ignored": {},

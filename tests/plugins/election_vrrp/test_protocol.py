@@ -13,7 +13,7 @@ from scapy.utils import checksum
 
 from kubevip_election_vrrp._protocol.advert import MULTICAST, PASS, Advert, Malformed, decode, encode
 from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
-from kubevip_election_vrrp._protocol.router import Rank, Router, State, rank_of
+from kubevip_election_vrrp._protocol.router import Rank, Router, State, rank_of, weigh
 
 SOURCE, PEER, VIP, OTHER = (ip_address(f"10.0.0.{it}") for it in (1, 2, 100, 101))
 V3 = Advert(version=3, router_id=51, priority=150, interval_seconds=0.1, addresses=(VIP.packed, OTHER.packed))
@@ -109,16 +109,17 @@ def test_mismatch_names_the_transport(destination, hops, peers, key) -> None:
 @pytest.mark.parametrize(
     ("priority", "weight", "fitness", "rank"),
     [
-        (255, -2, 0, Rank(255)),
+        (255, -2, 100, Rank(255)),
         (255, 0, 0, Rank(1, is_fit=False)),
         (250, 100, 100, Rank(254)),
-        (10, -100, 0, Rank(1)),
+        (10, -100, 100, Rank(1)),
         (100, 0, 50, Rank(100)),
-        (100, 0, 25, Rank(2, is_fit=False)),
+        (100, 2, 25, Rank(26, is_fit=False)),
+        (20, 0, 46, Rank(19, is_fit=False)),
     ],
 )
 def test_rank_stays_within_the_priorities(priority, weight, fitness, rank) -> None:
-    assert rank_of(priority, weight=weight, fitness=fitness) == rank
+    assert rank_of(weigh(priority, added=weight), fitness) == rank
 
 
 def test_holder_listens_first_when_it_was_frozen() -> None:

@@ -46,7 +46,6 @@ async def drained(source):
 @pytest.mark.parametrize(
     ("states", "own", "other", "is_drained"),
     [
-        (BOTH, "cordoned", "", True),
         (BOTH, "excluded", "", True),
         (BOTH, "excluded", "excluded", False),
         (BOTH, "", "cordoned", False),
@@ -82,11 +81,32 @@ def test_source_drains_only_its_own_groups_of_services(more):
 STRICT = {"election": "raft", "drain_when": BOTH, "last_resort": False}
 
 
+@pytest.mark.parametrize("state", ["cordoned", "without network"])
+async def test_node_is_the_last_choice_and_keeps_its_addresses(cluster, state):
+    condition = {"type": "NetworkUnavailable", "status": str(state == "without network")}
+    cluster.put(NODES, node("n1", state) | {"status": {"conditions": [condition]}})
+    async with following(cluster, **STRICT) as source:
+        await sleep(10)
+        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
+        assert [(it.is_drained, it.is_last_choice) for it in groups] == [(False, True)] * 2
+        assert (len(source.addresses), source.source.status()["drained"]) == (2, state)
+
+
+async def test_routes_are_demoted_while_a_service_has_no_endpoint(cluster):
+    def demoted():
+        return [it.name for part in source.now.parts.values() for it in part.vips if "lastChoice" in str(it.options)]
+
+    async with following(cluster, election="anycast", announce=("address", "bgp")) as source:
+        await source.until(lambda: len(demoted()) == 1)
+        cluster.put(ENDPOINT_SLICES, endpoint_slice("web", "10.0.0.2"))
+        await source.until(lambda: not demoted())
+
+
 async def test_node_moves_its_addresses_before_it_drops_them(cluster):
     cluster.put(NODES, node("n1"))
     async with following(cluster, **STRICT) as source:
         assert await drained(source) == [False, False]
-        cluster.put(NODES, node("n1", "cordoned"))
+        cluster.put(NODES, node("n1", "excluded"))
         assert await drained(source) == [True, True]
         await source.until_addresses(seconds=2)
         cluster.put(NODES, node("n1"))
@@ -97,8 +117,7 @@ async def test_node_moves_its_addresses_before_it_drops_them(cluster):
 @pytest.mark.parametrize(
     ("own", "other", "dark", "remedy"),
     [
-        ("cordoned", "", {"www"}, "kubectl uncordon n1"),
-        ("excluded", "cordoned", {"web", "www"}, f"kubectl label node n1 {EXCLUDED}-"),
+        ("excluded", "cordoned", {"www"}, f"kubectl label node n1 {EXCLUDED}-"),
         ("excluded", "excluded", {"web", "www"}, "--last-resort"),
     ],
 )

@@ -299,7 +299,7 @@ def test_translator_forgets_deleted_services() -> None:
     kept = {
         name: value
         for name, value in vars(cluster.translator).items()
-        if name not in ("_terms", "_may_hold", "_together", "_subnets", "_advertising")
+        if name not in ("_terms", "_may_hold", "_together", "_subnets", "_advertising", "knows_endpoints")
     }
     assert not any(kept.values())
     together = vars(cluster.translator._together)

@@ -73,6 +73,8 @@ class Sources:
         self.wanted: Latest[Resolved | None] = Latest(None)
         self.has_published = Event()
         self.reload = Latest(0)
+        self.unread = Latest(frozenset[str]())
+        """The sources that are configured, and have not published yet."""
         self.since: float | None = None
         self.warnings: dict[str, tuple[Problem, ...]] = {}
         """The warnings of each text that was accepted since the last `read_and_wait` began, by source."""
@@ -92,7 +94,8 @@ class Sources:
         self._given = GivenBackends(backends_file)
         if resolved is None or any(it.backend_sources for it in resolved.load_balancers):
             resolved = resolve([*self._given.add_to({"": base, **self._snapshots}).values()], registry)
-        self._apply_resolved(self._snapshots, resolved, changed=self._snapshots.keys(), followed=self._snapshots.keys())
+        followed = _followed(base, self._snapshots).keys() | self._snapshots.keys()
+        self._apply_resolved(self._snapshots, resolved, changed=self._snapshots.keys(), followed=followed)
 
     async def run(self) -> None:
         """Merge each new snapshot, until cancelled."""
@@ -226,6 +229,7 @@ class Sources:
             self._snapshots = {name: desired for name, desired in self._snapshots.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}
             self._verdicts.set({name: count for name, count in self._verdicts.value.items() if name in followed})
+        self.unread.set(frozenset(filter(None, followed)).difference(by_source))
         taken = [name for name in by_source if name in changed or name in self._recovered]
         self._recovered.difference_update(by_source)
         if self.wanted.value is not None and not taken:

@@ -205,6 +205,7 @@ def _ask_providers(
         allow_insecure=options.insecure,
         state_dir=options.state_dir,
         asker=asker,
+        groups_with_many_holders=frozenset(it.name for it in resolved.groups if it.has_many_holders),
         devices={name: device for name, device in devices.items() if device},
     )
     answers: list[Answer] = []

@@ -252,6 +252,7 @@ class Outlook:
     devices: Mapping[str, str] = field(factory=dict[str, str])
     state_dir: FilePath | None = None
     status: Mapping[str, object] | None = None
+    groups_with_many_holders: frozenset[str] = frozenset()
     asker: Literal["daemon", "node", "elsewhere"] = "node"
 
     def severity_of(self, error: Exception) -> Severity:

@@ -81,7 +81,8 @@ class NodeCheck:
     """A check that a node has to pass, again and again, to be fit for a group. `check` names an instance.
 
     The check runs every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the
-    node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself.
+    node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself. A check with a
+    `weight` makes no node unfit; it is added to the priority while the check passes, or if negative while it fails.
     """
 
     check: str
@@ -89,6 +90,7 @@ class NodeCheck:
     timeout_seconds: float = 1.0
     rise: int = 2
     fall: int = 3
+    weight: int = 0
 
 
 @frozen(kw_only=True)
@@ -96,8 +98,9 @@ class Group:
     """One leadership: its virtual IPs are held together by one node. `election` names an instance.
 
     `is_drained`: this node holds them only while no other node can, as after `kubevip drain`.
-    `is_second_choice`: it holds them only while no node is fully fit. A node is fit for the group while it passes
-    `health_check` and all `further_checks`. The core copies `has_many_holders` from the election's provider.
+    `is_second_choice`: it counts as half as fit. `is_last_choice`: it gives way to every node that serves any client.
+    A node is fit for the group while it passes `health_check` and all `further_checks`; with `withdraws_when_unfit` it
+    holds the group only then. The core copies `has_many_holders` from the election's provider.
     """
 
     name: str
@@ -107,6 +110,8 @@ class Group:
     further_checks: tuple[NodeCheck, ...] = ()
     is_drained: bool = False
     is_second_choice: bool = False
+    is_last_choice: bool = False
+    withdraws_when_unfit: bool = False
     has_many_holders: bool = False
     places: Places = field(factory=Places, eq=False)
 

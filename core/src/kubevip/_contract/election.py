@@ -77,6 +77,9 @@ class Candidacy:
     `vips()` returns the group's current virtual IPs; they may change while standing.
     `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
     `is_second_choice`: whether the fitness is lowered on purpose, by `Group.is_second_choice`.
+    `fitness_without_checks`: the fitness if all checks passed, for an election that weighs checks itself.
+    `weights`: the sum of the `NodeCheck.weight`s that count now, for an election with priorities.
+    `may_lead()`: False while the core would refuse to lead, and end the candidacy; see `Group.withdraws_when_unfit`.
     """
 
     group: str
@@ -90,3 +93,6 @@ class Candidacy:
     vips: Callable[[], Collection[VirtualIP]] = tuple
     is_drained: Latest[bool] = field(factory=lambda: Latest(False))
     is_second_choice: Latest[bool] = field(factory=lambda: Latest(False))
+    fitness_without_checks: Latest[int] = field(factory=lambda: Latest(100))
+    weights: Latest[int] = field(factory=lambda: Latest(0))
+    may_lead: Callable[[], bool] = lambda: True

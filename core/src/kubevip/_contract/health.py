@@ -29,6 +29,11 @@ class Health:
     reason: str = ""
     is_in_use: bool = False
     """Whether the cause is that another machine, program or instance has the address."""
+    shortfall: float = 0.0
+    """The share of an address's clients, 0 to 1, that would not reach this node. An announcer reports it on standby,
+    too, so that elections can compare it."""
+    settle_seconds: float = 0.0
+    """How much later other nodes may notice the same fault; the holder counts it against itself only then."""
 
 
 @frozen(kw_only=True)
@@ -77,7 +82,7 @@ class ListenerHealth:
 
     `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
     better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
-    reports it, too.
+    reports it, too. `is_unusable`: it turns every client away, and other nodes know beforehand whether theirs would.
     """
 
     connections: int = 0
@@ -87,4 +92,5 @@ class ListenerHealth:
     accepted: int = 0
     connect_errors: int = 0
     is_broken: bool = False
+    is_unusable: bool = False
     requests: RequestCounts | None = None

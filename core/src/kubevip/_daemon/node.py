@@ -16,7 +16,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import anyio
-from anyio import CapacityLimiter, Event, create_task_group
+from anyio import CapacityLimiter, Event, create_task_group, move_on_after
 
 from kubevip._config.judgement import judge
 from kubevip._config.last_good import LastGood
@@ -25,6 +25,7 @@ from kubevip._config.sources import Sources
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
+from kubevip._contract.health import Health
 from kubevip._contract.places import Place, Problem
 from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
@@ -43,6 +44,7 @@ from kubevip._daemon.status_line import keep_showing
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._plugins.machine import read_machine
 from kubevip._runtime.context import Context, Observers
+from kubevip._runtime.leadership.fitness import EVERYTHING
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore
 from kubevip._runtime.supervise import causes, supervise
@@ -64,6 +66,9 @@ logger = logging.getLogger("kubevip.app")
 #: directory is free for a successor. The keeper waits less, so this is for a process whose keeper is gone or did
 #: not ask.
 HARD_STOP_SECONDS = 12
+
+#: After an upgrade the sources have so long to publish again, before this node's groups move away.
+UPGRADE_READ_SECONDS = 30.0
 
 #: How long a thread may keep another from running Python. Python's own 5 ms would be added to a takeover wherever the
 #: event loop hands work to a thread (a kernel lease, a vote that is synced) while it is busy itself.
@@ -172,6 +177,7 @@ class _Node:
             drained_backends=self._backend_drain.drained,
         )
         handed_over = read_handed_over(os.environ)
+        self._is_upgraded = bool(handed_over)
         context = Context(store=self._store, observers=self._observers, rng=rng, handed_over=handed_over)
         self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
         self._started, self._stopping = Event(), Event()
@@ -198,6 +204,7 @@ class _Node:
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
+            tg.start_soon(self._count_unread_sources)
             tg.start_soon(self._garbage.keep_settling)
             tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
             tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
@@ -218,6 +225,16 @@ class _Node:
     async def _merge(self) -> None:
         """Merge the sources' snapshots; after a failure, keep the last good result and retry at the next snapshot."""
         await supervise("merging of configurations", self._sources.run, failed=lambda error: None, rng=self._rng)
+
+    async def _count_unread_sources(self) -> None:
+        """Make this node the last choice while a source has not published: it may lack any listener."""
+        unread, seen = self._sources.unread, None
+        with move_on_after(UPGRADE_READ_SECONDS if self._is_upgraded else 0):
+            await unread.wait_until(lambda names: not names)
+        while True:
+            seen = await unread.wait_for_change(seen)
+            health = Health(reason=f"{', '.join(sorted(seen))} has published nothing yet", shortfall=EVERYTHING)
+            self._reconciler.report_for_all("sources", health if seen else Health())
 
     async def _watch_start(self) -> None:
         """Report readiness when each service was tried once; stop the node when a service is refused for good."""

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, sleep, to_thread
 
+from kubevip._contract.health import Health
+from kubevip._runtime.leadership.fitness import EVERYTHING
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -26,7 +29,7 @@ RETRY_SECONDS = 30.0
 
 
 async def watch_state_dir(folder: Path, reconciler: Reconciler) -> None:
-    """Keep this node unfit while it cannot write `folder`, until cancelled: it could save no vote, and not restart."""
+    """Make this node the last choice while it cannot write `folder`, until cancelled: it could not restart."""
     thread, known = CapacityLimiter(1), ""
     while True:
         await sleep(POLL_SECONDS)
@@ -34,7 +37,8 @@ async def watch_state_dir(folder: Path, reconciler: Reconciler) -> None:
         if problem != known:
             known = problem
             logger.log(logging.ERROR if problem else logging.INFO, "%s", problem or f"{folder} can be written again")
-            reconciler.report_failure("state directory", problem)
+            health = Health(reason=problem, shortfall=EVERYTHING, settle_seconds=2 * POLL_SECONDS)
+            reconciler.report_for_all("state directory", health if problem else Health())
 
 
 def why_unwritable(folder: Path) -> str:

@@ -53,6 +53,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.listener")
 
+#: Other nodes may need so long to notice a fault that all share, beyond one check of the backends.
+SETTLE_SECONDS = 2.0
+
 
 def socket_of(balancer: LoadBalancer) -> str:
     """Name a load balancer's socket on its address. An edit in place may change the name, but never this."""
@@ -194,7 +197,7 @@ class ListenerTask:
         self._broken, self._refusal, self._health = CancelScope(), None, ListenerHealth()
         async with proxy.stand_by(self._listener(balancer, None), self._report) as standby:
             self._standby, self._is_down = standby, False
-            if not self._health.is_broken:  # the proxy may have said so while it was entered
+            if not self._health.problem:  # the proxy may have reported one while it was entered
                 self._count("")
             try:
                 with self._broken:
@@ -263,18 +266,22 @@ class ListenerTask:
     def _report(self, health: ListenerHealth) -> None:
         self._health = health
         self._show(is_listening=self._serving is not None, health=health)
-        self._count(health.problem, Level.FAILED if health.is_broken else Level.DEGRADED)
+        self._count(health.problem, Level.FAILED if health.is_broken else Level.DEGRADED, is_lost=health.is_unusable)
 
     def _failed(self, error: BaseException) -> None:
         self._is_down = True
         reason = describe_error(error)
         self._show(is_listening=False, health=ListenerHealth(problem=reason))
-        self._count(reason)
+        # Other nodes know whether they would fail, too, unless their proxy opens nothing before a takeover.
+        self._count(reason, is_lost=self._address is None or supports(self._proxy.content.value, SupportsStandby))
         self.settled.set()
 
-    def _count(self, problem: str, level: Level = Level.DEGRADED) -> None:
+    def _count(self, problem: str, level: Level = Level.DEGRADED, *, is_lost: bool = False) -> None:
         if not self._is_leaving:
-            self._report_health(Health(level=level, reason=problem) if problem else Health())
+            check = self._balancer.health_check
+            seconds = SETTLE_SECONDS + (check.interval + check.timeout if isinstance(check, BackendCheck) else 0)
+            health = Health(level=level, reason=problem, shortfall=float(is_lost), settle_seconds=seconds * is_lost)
+            self._report_health(health if problem else Health())
 
     def _forget(self) -> None:
         if not self._is_leaving:

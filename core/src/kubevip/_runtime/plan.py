@@ -134,9 +134,8 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
         case GroupUnit(), GroupUnit() if wanted != running:
-            old = running.group
-            is_same = evolve(wanted.group, is_drained=old.is_drained, is_second_choice=old.is_second_choice) == old
-            return "update" if is_same else "restart"
+            flags = {it: getattr(running.group, it) for it in ("is_drained", "is_second_choice", "is_last_choice")}
+            return "update" if evolve(wanted.group, **flags) == running.group else "restart"
         case _:
             return "none" if wanted == running else "restart"
 

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls import Host
-    from kubevip._contract.desired import Backend
+    from kubevip._contract.desired import Backend, Group
     from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Key, Unit
 
@@ -238,15 +238,17 @@ class Reconciler:
     def drain(self, *, undo: bool = False) -> None:
         """Make room for other nodes in every group, future groups included; or take part again."""
         self.is_drained = not undo
-        self.report_failure("drain", "" if undo else "drained by hand")
+        self.report_for_all("drain", Health() if undo else Health(level=Level.FAILED, reason="drained by hand"))
 
-    def report_failure(self, part: str, reason: str) -> None:
-        """Make this node unfit for every group because `part` fails; an empty reason ends that."""
-        self._states.report_for_all(part, Health(level=Level.FAILED, reason=reason) if reason else Health())
+    def report_for_all(self, part: str, health: Health) -> None:
+        """Count a part of the node itself for the fitness of every group."""
+        self._states.report_for_all(part, health)
 
     def _report_unbound(self, name: str, health: Health) -> None:
-        """Make the node unfit for all groups while an unbound listener is broken: it serves every address."""
-        self.report_failure(f"listener {name}", health.reason if health.level is Level.FAILED else "")
+        """Count an unbound listener that fails its clients against all groups: it serves every address."""
+        self.report_for_all(
+            f"listener {name}", health if health.level is Level.FAILED or health.shortfall else Health()
+        )
 
     def _report_failed_service(self, instance: ResolvedInstance, reason: str) -> None:
         """Count a failed announcer against each of its addresses, so that another node can take them over."""
@@ -263,14 +265,9 @@ class Reconciler:
             if running is not None and isinstance(running.task, ServiceTask) and running.task.failure:
                 task.note_failed_announcer(name, running.task.failure)
 
-    def _apply_group_drain(self, unit: GroupUnit) -> None:
-        fitness = self._states[unit.group.name].fitness
-        if unit.group.is_drained:
-            fitness.report("source", Health(level=Level.FAILED))  # without a reason: it is wanted, and no problem
-        elif unit.group.is_second_choice:
-            fitness.limit("source")
-        else:
-            fitness.forget("source")
+    def _apply_choice(self, group: Group) -> None:
+        set_choice = self._states[group.name].fitness.set_choice
+        set_choice(is_drained=group.is_drained, is_second=group.is_second_choice, is_last=group.is_last_choice)
 
     def opened(self, kind: Kind, name: str) -> Any:
         """Return the open service of an instance; None while there is none. Any: the type is the provider's own."""
@@ -337,7 +334,7 @@ class Reconciler:
             case LoadBalancer():
                 self._edit(running, unit)
             case GroupUnit():
-                self._apply_group_drain(unit)
+                self._apply_choice(unit.group)
             case _:
                 raise AssertionError(f"{key} is never updated in place")
 
@@ -388,7 +385,7 @@ class Reconciler:
                     instance, slot, self._host, self._context, inside=inside, report_failure=report_failure
                 )
             case GroupUnit(group=group):
-                self._apply_group_drain(unit)
+                self._apply_choice(unit.group)
                 election = self._slots[service_key(Kind.ELECTION, group.election)]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in sorted(unit.announcers)]
                 group_state = self._states[group.name]

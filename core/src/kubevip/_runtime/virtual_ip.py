@@ -92,6 +92,7 @@ class VirtualIPTask:
         self._store, self._observers = context.store, context.observers
         self._part = f"vip {vip.name}"
         self._is_held = self._is_in_tenure = self._is_retired = False
+        self._health = Health()
         self._standby_healths: list[Latest[Health]] = []
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
@@ -201,7 +202,10 @@ class VirtualIPTask:
 
     def _report_standby(self) -> None:
         """Report how well this node could take the address over; in a tenure its announcers report instead."""
-        if self._is_in_tenure or self._is_retired or not self._is_ready:
+        if self._is_retired or not self._is_ready:
+            return
+        if self._is_in_tenure:
+            self._report(evolve(self._health, shortfall=0.0))  # the shortfall may have changed
             return
         health = min((it.value for it in self._standby_healths), key=lambda it: it.level, default=Health())
         if health.level is Level.FAILED:
@@ -299,6 +303,9 @@ class VirtualIPTask:
 
     def _report(self, health: Health) -> None:
         if not self._is_retired:
+            worst = max((it.value for it in self._standby_healths), key=lambda it: it.shortfall, default=health)
+            if worst.shortfall and health.level is not Level.FAILED:
+                health = evolve(health, shortfall=worst.shortfall, settle_seconds=worst.settle_seconds)
             self._fitness.report(self._part, health)
             self._show_health(health)
 
@@ -312,6 +319,7 @@ class VirtualIPTask:
         self.settled.set()
 
     def _show_health(self, health: Health) -> None:
+        self._health = health
         if (shown := self._store.vips.get(self._vip.name)) is not None and shown.health != health:
             self._store.vips[self._vip.name] = evolve(shown, health=health)
             self._store.touch()
@@ -344,7 +352,7 @@ class VirtualIPTask:
         if health is None:
             self._fitness.forget(part)
         else:
-            self._fitness.report(part, health)
+            self._fitness.report(part, health, address=self._part)
 
 
 def _outage(tenure: Tenure, entered: Sequence[float]) -> Outage | None:

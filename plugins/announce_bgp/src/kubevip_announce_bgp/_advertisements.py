@@ -27,5 +27,8 @@ def make_routes(vip: VirtualIP) -> list[Route]:
         if length > vip.address.max_prefixlen:
             raise AnnounceError(f"virtual IP {vip.name}: aggregationLength {length} is longer than an IPv4 address")
         prefix = str(ip_network((vip.address.packed, length), strict=False))
-        routes.append(Route(prefix, [*map(read_community, it.communities)], it.local_preference, it.peers))
+        preference = it.med, it.prepend, options.last_choice
+        routes.append(
+            Route(prefix, [*map(read_community, it.communities)], it.local_preference, it.peers, "", *preference)
+        )
     return routes

@@ -30,6 +30,12 @@ _LONGEST_STOP_SECONDS = 1.0
 
 _RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS = 4, 0.25
 
+#: See `kubevip.abc.SupportsFitness`.
+_SERVES_NONE, _SERVES_ALL = 1, 50
+
+#: The cause of every tenure. The announcers know by it that a rank demotes this node, and outbids no former holder.
+CAUSE = Cause(why="anycast")
+
 #: Terms of this process: an instance that is opened again must not repeat those of its predecessor.
 _terms = count(1)
 
@@ -75,7 +81,7 @@ class AnycastElection:
     async def campaign(self, candidacy: Candidacy) -> None:
         """Lead the group while this node is fit for it; see `kubevip.abc.Election`."""
         group = _GroupState(candidacy)
-        stops = [it.follow(group.wake) for it in (candidacy.fitness, candidacy.is_drained, candidacy.is_second_choice)]
+        stops = [it.follow(group.wake) for it in (candidacy.fitness, candidacy.is_drained)]
         self._groups.add(group)
         try:
             while True:
@@ -121,13 +127,13 @@ class AnycastElection:
         candidacy, now = group.candidacy, current_time()
         if self._lease.valid_until <= now:
             self._renew()
-        is_fit = candidacy.fitness.value > 0
-        is_wanted = is_fit or self._config.when_unfit is WhenUnfit.DEMOTE
+        fitness = candidacy.fitness.value
+        is_wanted = fitness > _SERVES_NONE or self._config.when_unfit is WhenUnfit.DEMOTE
         if is_wanted and not candidacy.is_drained.value and not self._is_stopping:
             group.leaving_since = math.inf
             if not group.term or group.lease is not self._lease:
                 self._set_term(group, next(_terms))
-            self._report_leading(group, None if is_fit and not candidacy.is_second_choice.value else 0)
+            self._report_leading(group, None if fitness >= _SERVES_ALL else 0 if fitness <= _SERVES_NONE else fitness)
             return math.inf
         group.leaving_since = min(group.leaving_since, now)
         linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger
@@ -140,12 +146,12 @@ class AnycastElection:
         return math.inf
 
     def _report_leading(self, group: _GroupState, rank: int | None, *, is_draining: bool = False) -> None:
-        """Report leadership. Fit nodes have no rank, so that routers count their routes as equal."""
+        """Report leadership. Nodes that serve all have no rank, so they are equal; others rank by their fitness."""
         group.lease = self._lease
         leading = Leading(
             term=group.term,
             valid_until=self._lease.valid_until,
-            cause=Cause(why="anycast"),
+            cause=CAUSE,
             lease=self._lease if group.candidacy.shares_lease else None,
             rank=rank,
             is_draining=is_draining,

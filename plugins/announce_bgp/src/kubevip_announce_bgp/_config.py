@@ -283,6 +283,10 @@ class Advertisement:
     """Communities beside the announcer's: "65000:100", large ones as "65000:1:2", or a name such as no-export."""
     local_preference: int | None = None
     """The route's LOCAL_PREF, which only peers in the same AS get; default 100."""
+    med: int | None = None
+    """The route's MED; the lowest wins. Default: none with anycast, else one by which a new holder outbids the old."""
+    prepend: int = 0
+    """How many more times the node's AS stands in the path; routers of other ASes prefer the shortest."""
     peers: tuple[str, ...] = ()
     """The names of the peers that get the route; default: all."""
     aggregation_length: int | None = None
@@ -290,6 +294,8 @@ class Advertisement:
 
     def __attrs_post_init__(self) -> None:
         _check_range("localPreference", self.local_preference, 0, _LARGEST)
+        _check_range("med", self.med, 0, _LARGEST >> 2)  # better than any demoted route's
+        _check_range("prepend", self.prepend, 0, 10)
         _check_range("aggregationLength", self.aggregation_length, 1, 128)
 
 
@@ -299,6 +305,8 @@ class BgpOptions(Advertisement):
 
     also: tuple[Advertisement, ...] = ()
     """Further routes, such as an aggregate for other peers. Routes to one prefix and peer join their communities."""
+    last_choice: bool = False
+    """Whether the routes are demoted like those of an unfit node, so that clients come only if no other site is up."""
 
 
 @frozen(kw_only=True)

@@ -8,7 +8,7 @@ from kubevip import Description, Opening, Places, Severity
 from kubevip.errors import AnnounceError
 from kubevip.status import list_some
 from kubevip_announce_bgp._advertisements import make_routes
-from kubevip_announce_bgp._config import WhenUnfit
+from kubevip_announce_bgp._config import BgpOptions, WhenUnfit
 from kubevip_announce_bgp._protocol.session import family_of
 
 if TYPE_CHECKING:
@@ -51,6 +51,7 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
         if not sent:
             message = f"{outlook.node_name} has no peer for {family} routes, so it cannot hold {vip.name}"
             problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
+    problems += _check_takeover(config, outlook)
     lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
     firewall = [rule for peer in peers.values() for rule in _find_firewall_rules(peer)]
     openings = [opening for peer in peers.values() for opening in _find_openings(peer)]
@@ -67,7 +68,16 @@ def describe_anycast(config: AnycastConfig, outlook: Outlook) -> Description:
     """Say that every fit node holds, and warn of an address that all of them would answer for on a segment."""
     fate = "stay with the worst preference" if config.when_unfit is WhenUnfit.DEMOTE else "are withdrawn"
     line = f"every fit node holds; an unfit node's routes {fate}; a drained one answers for {config.linger:g} s more"
-    return Description(lines=(line,), problems=tuple(filter(None, map(_check_device, outlook.vips))))
+    problems = [*filter(None, map(_check_device, outlook.vips))]
+    if config.when_unfit is WhenUnfit.DEMOTE and (
+        vip := next((it for it in outlook.vips if "route" in it.announcers), None)
+    ):
+        message = (
+            f"a route in the kernel has no preference, so an unfit node keeps its clients of {vip.name}; "
+            "set whenUnfit: withdraw"
+        )
+        problems.append(Places().problem(message, "whenUnfit", severity=Severity.WARNING))
+    return Description(lines=(line,), problems=tuple(problems))
 
 
 def _check_device(vip: VirtualIP) -> Problem | None:
@@ -75,6 +85,25 @@ def _check_device(vip: VirtualIP) -> Problem | None:
         return None
     message = f"every node will have {vip.address}, and nodes on one segment would refuse each other: set interface: lo"
     return vip.places.problem(message, "interface", severity=Severity.WARNING)
+
+
+def _check_takeover(config: BgpConfig, outlook: Outlook) -> Iterator[Problem]:
+    """Ask for BFD where the MED of a new holder cannot outbid the route of a dead one."""
+    single = [it for it in outlook.vips if it.group not in outlook.groups_with_many_holders]
+    without = [index for index, it in enumerate(config.peers) if it.bfd is None]
+    routers = {it.ends for it in config.peers if it.nodes or it.node_selector}
+    has_own_med = any(
+        isinstance(it, BgpOptions) and it.med is not None for vip in single for it in vip.options.values()
+    )
+    if single and without and (len(routers) > 1 or has_own_med):
+        why = (
+            "its own `med` outbids no former holder" if has_own_med else "a MED does not pass from one rack to another"
+        )
+        message = (
+            f"{single[0].name} has one holder, and {why}: after a power cut its clients wait for the hold time; "
+            "add `bfd: {}`"
+        )
+        yield Places().problem(message, "peers", without[0], severity=Severity.WARNING)
 
 
 def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:

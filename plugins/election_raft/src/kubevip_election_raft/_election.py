@@ -127,7 +127,7 @@ class RaftElection:
     async def run(self) -> None:
         """Drive the node until cancelled.
 
-        :raises ElectionError: when its disk fails. Nothing is released then.
+        :raises ElectionError: when the state on its disk is damaged. Nothing is released then.
         """
         node = self._driver.node
         async with create_task_group() as tg:

@@ -13,7 +13,7 @@ from anyio import CancelScope, create_task_group, current_time, get_cancelled_ex
 from kubevip import Cause, Following, Latest, Leading
 from kubevip_election_vrrp._network import neighbours, raw
 from kubevip_election_vrrp._port import Port
-from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, Heard, Router, State, rank_of
+from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, Heard, Router, State, rank_of, weigh
 
 if TYPE_CHECKING:
     from kubevip import Candidacy, Host, IPAddress, VirtualIP
@@ -42,6 +42,8 @@ class Candidate:
             now=current_time(),
         )
         self._candidacy, self._host, self._network = candidacy, host, network
+        self.effective_priority = self._most_added = 0
+        """The priority after the weights, also while the node is unfit and advertises a lower one."""
         self._vips: tuple[VirtualIP, ...] = ()
         self._reported: Leading | Following = Following()
         self._timer, self._rivalries = CancelScope(), Latest(0)
@@ -59,7 +61,8 @@ class Candidate:
             for port in self.ports:
                 stack.callback(port.close)
                 await port.open()
-            for cell in (self._candidacy.fitness, self._candidacy.is_drained):
+            candidacy = self._candidacy
+            for cell in (candidacy.fitness, candidacy.fitness_without_checks, candidacy.weights, candidacy.is_drained):
                 stack.callback(cell.follow(lambda _: self.wake()))
             if held_until > current_time():
                 self.router.resume(held_until, current_time())
@@ -120,16 +123,20 @@ class Candidate:
                 port.set_vips(vips)
 
     def _update_rank(self, now: float) -> None:
-        config, prefer = self.config, self._candidacy.placement.prefer
-        own = config.member(self._host.node_name)
-        others = [
-            rank_of(config.priority_of(it, prefer), weight=config.weight) for it in config.members if it is not own
-        ]
-        self.router.other_priorities = None if own is None else tuple(it.priority for it in others)
-        is_excused = self.is_cut_off or self._candidacy.is_drained.value
-        fitness = self._candidacy.fitness.value
-        rank = rank_of(config.priority_of(own, prefer), weight=config.weight, fitness=fitness, is_excused=is_excused)
-        self.router.set_rank(rank, now)
+        config, candidacy, prefer = self.config, self._candidacy, self._candidacy.placement.prefer
+        own, fitness, added = config.member(self._host.node_name), candidacy.fitness.value, candidacy.weights.value
+        self._most_added = max(self._most_added, added)
+        others = (config.priority_of(it, prefer) for it in config.members if it is not own)
+        best = tuple(weigh(it, weight=config.weight, added=self._most_added) for it in others)
+        self.router.other_priorities, self.router.may_hold = None if own is None else best, candidacy.may_lead()
+        self.effective_priority = weigh(
+            config.priority_of(own, prefer), weight=config.weight, passes_checks=fitness > 0, added=added
+        )
+        if self.is_cut_off or candidacy.is_drained.value:
+            fitness = 0
+        elif config.weight and not fitness:  # the weight counts in the place of the checks, and of no other fault
+            fitness = candidacy.fitness_without_checks.value
+        self.router.set_rank(rank_of(self.effective_priority, fitness), now)
 
     def _name_of(self, source: IPAddress) -> str:
         """Return the name of the member that sends from an address; the address itself if that is not known."""

@@ -79,8 +79,8 @@ class VrrpConfig:
     priority: int = 100
     """The priority of a machine for which `members` names none."""
     weight: int = 0
-    """keepalived's arithmetic: added to the priority while the node is fit, or if negative while it is unfit.
-    0: an unfit node gives the group to any fit one."""
+    """keepalived's arithmetic: added to the priority while the group's checks pass, or if negative while one fails.
+    0: a failed check gives the group to any fit node, as all other faults do. A check may have a weight of its own."""
     unicast: bool = False
     """Send to the addresses of `members`, not by multicast."""
     version: int = 3

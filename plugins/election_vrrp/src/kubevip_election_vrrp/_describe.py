@@ -13,7 +13,7 @@ from kubevip.status import problems_of
 from kubevip_election_vrrp._config import PASSWORD_BYTES
 from kubevip_election_vrrp._network.link import Link
 from kubevip_election_vrrp._port import Network, Port
-from kubevip_election_vrrp._protocol.router import rank_of
+from kubevip_election_vrrp._protocol.router import weigh
 from kubevip_election_vrrp._site import NoSite, find_site, list_addresses
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ _LEAST_LISTENING_SECONDS, _MOST_LISTENING_SECONDS = 2.2, 12.0
 
 def describe(config: VrrpConfig, outlook: Outlook) -> Description:
     """Describe each router's adverts, and the problems of the keys."""
-    priority = rank_of(config.priority_of(config.member(outlook.node_name)), weight=config.weight).priority
+    priority = weigh(config.priority_of(config.member(outlook.node_name)), weight=config.weight)
     lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
     firewall, openings = list[str](), list[Opening]()
     problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config, outlook)]
@@ -76,11 +76,11 @@ def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]
         yield _warning(stranger, "members")
     if config.weight and len(config.members) > 1:
         best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
-        unfit, fit = rank_of(best, weight=config.weight, fitness=0), rank_of(second, weight=config.weight)
-        if unfit.priority >= fit.priority:
+        unfit, fit = weigh(best, weight=config.weight, passes_checks=False), weigh(second, weight=config.weight)
+        if unfit >= fit:
             yield _warning(
-                f"a failed check moves nothing: the best member keeps priority {unfit.priority}, and the next has "
-                f"{fit.priority}; remove `weight`",
+                f"a failed check moves nothing: the best member keeps priority {unfit}, and the next has "
+                f"{fit}; remove `weight`",
                 "weight",
             )
 

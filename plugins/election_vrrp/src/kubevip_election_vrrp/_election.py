@@ -203,6 +203,7 @@ class Vrrp:
                     "device": None if port.site is None else port.site.device,
                     "state": router.state.value,
                     "priority": router.rank.priority,
+                    "effective_priority": self._candidates[group].effective_priority,
                     "holder_priority": None if router.holder is None else router.holder.priority,
                 }
                 for group, router, port in ports

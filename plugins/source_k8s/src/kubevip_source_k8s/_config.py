@@ -158,7 +158,7 @@ class K8sSourceConfig(ApiOptions):
     """In these states this node gives its addresses to other nodes. cordoned: by `kubectl cordon` or
     `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""
     last_resort: bool = True
-    """Whether a node in such a state holds the addresses that no other node can hold; else they are silent."""
+    """Whether an excluded node holds the addresses that no other node can hold; a cordoned one always does."""
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
     """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects."""
     write_status: bool = True

@@ -10,7 +10,7 @@ One decision may move a thousand groups. So a report wakes no task of its campai
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, create_task_group, current_time, sleep_forever
 
@@ -24,11 +24,11 @@ from kubevip._runtime.work_queue import WorkQueue
 from kubevip.errors import ElectionError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable
 
     from anyio.abc import TaskGroup
 
-    from kubevip._contract.desired import Placement, VirtualIP
+    from kubevip._contract.desired import Placement
     from kubevip._contract.election import Leadership
 
 
@@ -66,23 +66,20 @@ class Campaign:
         fitness: Latest[int],
         placement: Placement,
         grace_seconds: float,
-        soonest_takeover: Callable[[], float] = lambda: 0.0,
-        vips: Callable[[], Collection[VirtualIP]] = tuple,
-        is_drained: Latest[bool] | None = None,
-        is_second_choice: Latest[bool] | None = None,
+        accept: Callable[[], bool] = lambda: True,
+        **further: Any,  # Any: each field has its own type
     ) -> None:
         """Stand until cancelled; unwind all guarded work, then let the election release. One at a time.
 
         :param stand: `Election.campaign`.
-        :param fitness: how fit this node is for the group, 0 (unfit) to 100; followed by the election.
-        :param grace_seconds: how long the election may take to release.
-        :param soonest_takeover: as in `Candidacy`; so are `vips`, `is_drained` and `is_second_choice`.
+        :param accept: asked at each report of leadership; if it returns False, the report is ignored.
+        :param fitness: as in `Candidacy`; so are the others.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope, standing = CancelScope(shield=True), True
 
         def report(now: Leadership) -> None:
-            if standing:  # a late report starts nothing
+            if standing and (isinstance(now, Following) or accept()):  # a late report starts nothing
                 self._report(now)
 
         candidacy = Candidacy(
@@ -92,11 +89,8 @@ class Campaign:
             placement=placement,
             grace_seconds=grace_seconds,
             withdrawn=self._wait_until_silent,
-            soonest_takeover=soonest_takeover,
             shares_lease=True,
-            vips=vips,
-            is_drained=is_drained or Latest(False),
-            is_second_choice=is_second_choice or Latest(False),
+            **further,
         )
 
         async def campaign() -> None:

@@ -42,8 +42,13 @@ ASIDE_SECONDS = 2.0
 #: again: an unfit holder is better than none, and each offer silences the addresses.
 HOLD_SECONDS = 60.0
 
+#: A node that may not hold a group, and was elected, stands aside for so long unless its checks pass.
+BARRED_SECONDS = 5.0
+
 #: A group with many holders waits so long for the first answers of its checks. An upgrade keeps its routes for longer.
 FIRST_ANSWER_SECONDS = 4.0
+
+_WITHDRAWN = "; so this node holds none of the group (whenUnfit: withdraw)"
 
 
 class GroupState:
@@ -51,7 +56,7 @@ class GroupState:
 
     def __init__(self, name: str, takeovers: Takeovers | None = None) -> None:
         self.campaign = Campaign(name, takeovers)
-        self.fitness = Fitness()
+        self.fitness = Fitness(self.campaign.tenure)
 
 
 class GroupStates(dict[str, GroupState]):
@@ -103,21 +108,22 @@ class GroupTask:
         self._reported: Leadership = Following()
         self._unreported: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
         self._store.groups[group.name] = self._status
+        group_state.fitness.has_many_holders = group.has_many_holders
         group_state.campaign.flush_reports = self._report_changes
 
     async def run(self) -> None:
         """Stand until cancelled; afterwards the addresses are silent, and the group is released."""
         fitness = self._state.fitness
 
-        def count_rises(rises: int) -> None:
-            if rises:  # most groups are never unwell, and need no task for that
+        def count_delayed(delays: int) -> None:
+            if delays:  # most groups are never unwell, and need no task for that
                 stop_following()
                 tg.start_soon(fitness.run)
 
         try:
             async with create_task_group() as tg:
-                stop_following = fitness.rises.follow(count_rises)
-                count_rises(fitness.rises.value)
+                stop_following = fitness.delays.follow(count_delayed)
+                count_delayed(fitness.delays.value)
                 stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
                 stop_reporting_fitness = fitness.value.follow(self._report_fitness)
                 try:
@@ -126,7 +132,8 @@ class GroupTask:
                             await announcer.content.wait_until(lambda service: service is not None)
                     if not self._group.has_many_holders:
                         self._unheld_groups.follow(self._group.name, None, self._why_nobody_leads)
-                    elif fitness.pending_checks.value:  # routers would send clients to a node that may be unfit
+                    is_strict = self._group.has_many_holders or self._group.withdraws_when_unfit
+                    if is_strict and fitness.pending_checks.value:  # clients would come to a node that may be unfit
                         with move_on_after(FIRST_ANSWER_SECONDS):
                             await fitness.pending_checks.wait_until(lambda pending: not pending)
                     await supervise(
@@ -146,39 +153,59 @@ class GroupTask:
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
 
+    @property
+    def _is_barred(self) -> bool:
+        """Whether this node may not hold the group now, even if no other node can."""
+        return self._group.withdraws_when_unfit and not self._state.fitness.passes_checks.value
+
     async def _stand(self, election: Election) -> None:
-        """Stand; where the election does not look after fitness itself, stand aside while unfit."""
-        self._problem = ""
+        """Stand; stand aside while unfit, if the election does not look after fitness or this node may not hold."""
+        self._problem, fitness = "", self._state.fitness
         campaign = partial(
             self._state.campaign.run,
             election.campaign,
-            fitness=self._state.fitness.value,
+            fitness=fitness.offered,
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
             soonest_takeover=self._soonest_takeover,
             vips=self._vips,
-            is_drained=self._state.fitness.is_drained,
-            is_second_choice=self._state.fitness.is_second_choice,
+            is_drained=fitness.is_drained,
+            is_second_choice=fitness.is_second_choice,
+            fitness_without_checks=fitness.without_checks,
+            weights=fitness.weights,
+            may_lead=lambda: not self._is_barred,
         )
-        if supports(election, SupportsFitness):
+        if supports(election, SupportsFitness) and not self._group.withdraws_when_unfit:
             await campaign()
             return
         hold = 0.0  # the first offer comes at once
         while True:
             candidacy = CancelScope()
             async with create_task_group() as tg:
-                tg.start_soon(self._offer_when_unfit, candidacy, hold)
+                tg.start_soon(self._leave_when_barred, candidacy)
+                if not supports(election, SupportsFitness):
+                    tg.start_soon(self._offer_when_unfit, candidacy, hold)
                 with candidacy:
-                    await campaign()
+                    await campaign(accept=partial(self._accept, candidacy))
                 tg.cancel_scope.cancel()
+            if self._is_barred:  # it stands again after a while all the same: only a candidate learns who holds
+                with move_on_after(BARRED_SECONDS):
+                    await fitness.passes_checks.wait_until(bool)
+                continue
             hold = HOLD_SECONDS
-            logger.warning(
-                "standing aside group=%s seconds=%.0f reason=%r",
-                self._group.name,
-                ASIDE_SECONDS,
-                self._state.fitness.reason,
-            )
+            name, reason = self._group.name, fitness.reason
+            logger.warning("standing aside group=%s seconds=%.0f reason=%r", name, ASIDE_SECONDS, reason)
             await sleep(ASIDE_SECONDS)
+
+    def _accept(self, candidacy: CancelScope) -> bool:
+        """Return whether this node may lead; if not, end the candidacy, so that the election releases."""
+        if self._is_barred:
+            candidacy.cancel()
+        return not self._is_barred
+
+    async def _leave_when_barred(self, candidacy: CancelScope) -> None:
+        while self._state.campaign.tenure.value is None or self._accept(candidacy):
+            await self._state.fitness.passes_checks.wait_for_change(self._state.fitness.passes_checks.value)
 
     def _soonest_takeover(self) -> float:
         """Return the seconds that the group's slowest announcer needs to fall silent; see `SupportsTakeover`."""
@@ -267,6 +294,7 @@ class GroupTask:
 
     def _status(self) -> GroupStatus:
         tenure, now = self._state.campaign.tenure.value, self._state.campaign.leadership.value
+        is_barred = self._is_barred and bool(self._state.fitness.reason)
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
@@ -275,6 +303,6 @@ class GroupTask:
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
             fitness=self._state.fitness.value.value,
-            problem=self._problem or self._state.fitness.reason,
+            problem=self._problem or self._state.fitness.reason + _WITHDRAWN * is_barred,
             has_many_holders=self._group.has_many_holders,
         )

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from anyio import current_time, move_on_after, move_on_at, sleep, sleep_forever
 
 from kubevip._contract.calls import CheckResult, Target
-from kubevip._contract.health import Health, Level
 from kubevip._runtime.supervise import describe_error, supervise
 
 if TYPE_CHECKING:
@@ -62,7 +61,13 @@ class NodeCheckTask:
         self._group, self._check, self._slot, self._fitness = group, check, slot, fitness
         self._tally = Tally(rise=check.rise, fall=check.fall)
         self._store, self._observers, self._rng = context.store, context.observers, context.rng
-        fitness.pending_checks.set(fitness.pending_checks.value | {self._part})
+        self._failure: str | None = None
+        if check.weight:  # an edit may have given it that
+            fitness.report_check(self._part, None, is_doubted=False)
+            fitness.report_weight(self._part, max(check.weight, 0))
+        else:
+            fitness.report_weight(self._part, 0)
+            fitness.expect_check(self._part)
 
     async def run(self) -> None:
         """Check the node until cancelled. A check that raises has failed, and is tried again after a pause."""
@@ -76,11 +81,7 @@ class NodeCheckTask:
     def forget(self) -> None:
         """Leave the check out of the group's fitness: it is no longer wanted."""
         self._fitness.forget(self._part)
-        self._end_pending()
         self._store.touch()
-
-    def _end_pending(self) -> None:
-        self._fitness.pending_checks.set(self._fitness.pending_checks.value - {self._part})
 
     async def _watch(self, check: Check) -> None:
         while True:
@@ -97,15 +98,19 @@ class NodeCheckTask:
         return CheckResult(is_good=False, reason=f"no answer within {self._check.timeout_seconds:g} s")
 
     def _count(self, result: CheckResult) -> None:
-        if not self._tally.count(result.is_good, is_certain=result.is_certain):
-            return
+        if self._tally.count(result.is_good, is_certain=result.is_certain):
+            self._change_verdict(result)
+        if weight := self._check.weight:
+            self._fitness.report_weight(self._part, max(weight, 0) if self._failure is None else min(weight, 0))
+        else:
+            self._fitness.report_check(self._part, self._failure, is_doubted=not result.is_good)
+
+    def _change_verdict(self, result: CheckResult) -> None:
+        self._failure = None if result.is_good else result.reason
         if result.is_good:
             logger.info("fit group=%s", self._group)
             self._observers.notify("fit", f"passes the health check of {self._group}", group=self._group)
         else:
             logger.warning("unfit group=%s reason=%r", self._group, result.reason)
             self._observers.notify("unfit", result.reason, group=self._group)
-        level = Level.GOOD if result.is_good else Level.FAILED
-        self._fitness.report(self._part, Health(level=level, reason="" if result.is_good else result.reason))
-        self._end_pending()
         self._store.touch()

@@ -1,4 +1,8 @@
-"""Reports to the core whether each prepared address could be raised now: its device may lose its link, or go."""
+"""Reports to the core whether each prepared address could be raised now: its device may lose its link, or go.
+
+With `interface: auto` an address follows its subnet to another device. Until a device has that subnet, the neighbours
+of this node are probably not the address's clients, so any node that has it is fitter.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from collections import Counter
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from anyio import Event, sleep
+from anyio import CancelScope, Event, sleep
 
 from kubevip import Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
@@ -23,8 +27,11 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: The pause between an event of the kernel and the check of the devices. A link that is back by then is not reported.
-SETTLE_SECONDS = 0.5
+#: The pause between an event of the kernel and the check of the devices: less than a holder waits before it gives way.
+SETTLE_SECONDS = 0.05
+
+#: The pause after a check, for machines whose devices come and go all the time.
+REST_SECONDS = 0.45
 
 
 class StandbyWatch:
@@ -33,22 +40,33 @@ class StandbyWatch:
     def __init__(self, devices: Devices) -> None:
         self._devices = devices
         self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the device that it last had
+        self._restarts: dict[Latest[Health], CancelScope] = {}
         self._indexes: set[int] = set()
         self._has_trouble = False  # then any device may be the one that comes back
         self._changed = Event()
 
     @contextmanager
     def watching(self, vip: VirtualIP, device: Device) -> Generator[Latest[Health]]:
-        """Yield a health that says, while the body runs, whether `vip` could be raised."""
-        standby_health = Latest(Health())
+        """Yield a health that says, while the body runs, whether `vip` could be raised.
+
+        :raises AnnounceError: when it belongs on another device now, and has to be prepared anew.
+        """
+        standby_health = Latest(self._judge_subnet(vip, device))
+        self._has_trouble |= standby_health.value != Health()
         self._watched[standby_health] = vip, device
         self._indexes.add(device.ifindex)
         if (now := self._devices.device(device.ifindex)) is None or now.trouble:
             self._changed.set()
         try:
-            yield standby_health
+            with CancelScope() as restart:
+                self._restarts[standby_health] = restart
+                yield standby_health
         finally:
-            del self._watched[standby_health]
+            del self._watched[standby_health], self._restarts[standby_health]
+        if restart.cancelled_caught:
+            raise AnnounceError(
+                f"virtual IP {vip.name}: it leaves {device.name} for the device that has its subnet now"
+            )
 
     def working(self, group: str) -> list[tuple[VirtualIP, Device]]:
         """Return the addresses of a group whose devices work, each with its device."""
@@ -71,7 +89,7 @@ class StandbyWatch:
             await self._changed.wait()
             await sleep(SETTLE_SECONDS)
             self._changed, self._has_trouble = Event(), True
-            troubles, changes = 0, Counter[bool]()
+            troubles, changes, is_any_unwell = 0, Counter[bool](), False
             example = ""
             async for standby_health in in_turns(tuple(self._watched), PER_TURN):
                 trouble = await self._find_trouble(standby_health)
@@ -79,12 +97,25 @@ class StandbyWatch:
                 if trouble != standby_health.value.reason:
                     changes[bool(trouble)] += 1
                     example = example or trouble
-                    standby_health.set(Health(level=Level.FAILED, reason=trouble) if trouble else Health())
-            self._has_trouble = troubles > 0
+                if standby_health in self._watched:
+                    failure = Health(level=Level.FAILED, reason=trouble)
+                    health = failure if trouble else self._judge_subnet(*self._watched[standby_health])
+                    is_any_unwell |= health != Health()
+                    if health != standby_health.value:
+                        standby_health.set(health)
+            self._has_trouble = is_any_unwell
             if changes[True]:
                 _logger.warning("this node cannot hold %d of its addresses: %s", troubles, example)
             elif changes[False]:
                 _logger.info("this node can hold %d of its addresses again", changes[False])
+            await sleep(REST_SECONDS)
+
+    def _judge_subnet(self, vip: VirtualIP, device: Device) -> Health:
+        """Return a shortfall for an address that ARP announces on the default route's device, for want of a subnet."""
+        is_guess = vip.interface == "auto" and "arp" in vip.announcers
+        if is_guess and not self._devices.machine().has_subnet_for(vip.address, device.name):
+            return Health(shortfall=1.0)
+        return Health()
 
     async def _find_trouble(self, standby_health: Latest[Health]) -> str:
         if standby_health not in self._watched:
@@ -98,6 +129,8 @@ class StandbyWatch:
         if is_other and not self._devices.machine().has_subnet_for(vip.address, device.name):  # the default route's
             return f"{before.name} is gone, or has lost the subnet of {vip.address}"
         if standby_health in self._watched:
+            if is_other and self._devices.device(before.ifindex) is not None:
+                self._restarts[standby_health].cancel()
             self._watched[standby_health] = vip, device
             self._indexes.add(device.ifindex)
         return device.trouble

@@ -18,8 +18,9 @@ from anyio import Event, create_task_group, current_time, sleep
 from anyio.lowlevel import checkpoint
 from attrs import define, field
 
-from kubevip import Handover, Health, Latest, in_turns
+from kubevip import Handover, Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
+from kubevip_announce_bgp._anycast import CAUSE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 _ADOPTION_SECONDS = 30.0
 
 _ADDRESSES_PER_TURN = 100
+
+#: An outdated worker refuses a route with more fields.
+_FIRST_ROUTE_FIELDS = 5
 
 
 @define(eq=False)
@@ -147,15 +151,21 @@ class RouteAnnouncer(ABC):
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
         """Keep the routes to an address while the body runs. Without a way to the network it reports a failure."""
+        reported = Health()
+
+        def report_level(health: Health) -> None:
+            nonlocal reported
+            if Level.FAILED in (health.level, reported.level):  # a good health would hide another announcer's trouble
+                report(reported := health)
+
         with self._using(vip) as address:
             if not await self.raise_all([(vip, tenure)]):
                 raise AnnounceError(f"virtual IP {vip.name}: this node no longer leads {tenure.group}")
-            stop_reporting = address.health.follow(report)
+            stop_reporting = address.health.follow(report_level)
             try:
                 await self._worker.wait_until_done()
                 await checkpoint()
-                if address.health.value != Health():  # a good health would hide the troubles of another announcer
-                    report(address.health.value)
+                report_level(address.health.value)
                 yield
             finally:
                 stop_reporting()
@@ -284,10 +294,15 @@ class RouteAnnouncer(ABC):
         assert holding.deadline is not None  # from its beginning on
         lease = {"lease": holding.deadline.number, "until": _until(holding.deadline.source)}
         rank = {"rank": holding.tenure.rank, "is_draining": holding.tenure.is_draining}
-        self._worker.send({"do": "hold", "tenure": holding.number, **lease, **rank})
+        is_demoted = holding.tenure.cause is CAUSE and holding.tenure.rank is not None
+        self._worker.send({"do": "hold", "tenure": holding.number, **lease, **rank, "is_demoted": is_demoted})
 
     def _send_routes(self, holding: _Holding, addresses: Sequence[Address]) -> None:
-        self._worker.send({"do": "put", "tenure": holding.number, "routes": {it.text: it.routes for it in addresses}})
+        if any(route.med is not None or route.prepend for it in addresses for route in it.routes):
+            self._worker.require_newest()
+        known = _FIRST_ROUTE_FIELDS if self._worker.is_outdated else None
+        routes = {it.text: [route[:known] for route in it.routes] for it in addresses}
+        self._worker.send({"do": "put", "tenure": holding.number, "routes": routes})
         self._puts += 1
 
     def _next_number(self) -> int:

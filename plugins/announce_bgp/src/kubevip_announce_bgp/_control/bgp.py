@@ -36,6 +36,9 @@ logger = logging.getLogger("kubevip.bgp")
 #: Password files, and the way to routers that are not up, are looked at this often.
 _POLL_SECONDS = 2.0
 
+#: All nodes notice within so long that a router has closed their connections, or that its links are down.
+_SETTLE_SECONDS = 1.0
+
 #: A router that has not answered for this long counts as failed.
 _CONNECT_SECONDS = 4.0
 
@@ -228,7 +231,7 @@ class BgpAnnouncer(RouteAnnouncer):
                 del self._aggregates[prefix]
 
     def find_health(self, address: Address) -> Health:
-        """Return a failure unless one of the address's peers is up and takes its family."""
+        """Return how many of the address's peers are up and take its family; a failure if none is."""
         family = family_of(address.text)
         peers = {
             name: peer
@@ -236,11 +239,18 @@ class BgpAnnouncer(RouteAnnouncer):
             if family in peer.config.carried
             and any(not it.peers or name in it.peers or peer.former_name in it.peers for it in address.routes)
         }
-        if any(family in it.report.get("families", ()) for it in peers.values()):
-            return Health()
+        reached = sum(family in it.report.get("families", ()) for it in peers.values())
+        restarts = [it.config.graceful_restart or 0 for it in peers.values() if it.report.get("is_restarting")]
+        settle_seconds = max((_SETTLE_SECONDS, *restarts))
+        if reached:
+            return (
+                Health()
+                if reached == len(peers)
+                else Health(shortfall=1 - reached / len(peers), settle_seconds=settle_seconds)
+            )
         reasons = "; ".join(f"{name}: {it.problem or 'connecting'}" for name, it in peers.items())
         why = self._worker.problem or reasons or f"this node has no peer for its {family} route"
-        return Health(level=Level.FAILED, reason=f"no BGP peering carries it ({why})")
+        return Health(level=Level.FAILED, reason=f"no BGP peering carries it ({why})", settle_seconds=settle_seconds)
 
     def send_settings(self) -> None:
         """Send the worker the sessions."""
@@ -319,7 +329,10 @@ class BgpAnnouncer(RouteAnnouncer):
                 if peer.problem:
                     logger.warning("peer %s: %s", name, peer.problem)
         peers = self._peers.values()
-        seen = self._worker.problem, [(it.config, it.report.get("families"), it.problem) for it in peers]
+        seen = (
+            self._worker.problem,
+            [(it.config, it.report.get("families"), it.report.get("is_restarting"), it.problem) for it in peers],
+        )
         if seen != self._seen:
             self._seen = seen
             self._health_changed.set()

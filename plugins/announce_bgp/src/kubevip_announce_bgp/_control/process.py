@@ -90,8 +90,13 @@ class WorkerProcess:
                 self._has_unsent.set()
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether the worker has outlived an upgrade, and lacks additions to its orders."""
+        return self._revision < REVISION
+
+    @property
     def _is_too_old(self) -> bool:
-        return self._needs_newest and self._revision < REVISION
+        return self._needs_newest and self.is_outdated
 
     def describe_problems(self) -> list[ProblemDetail]:
         """Return the problem of a worker that does not run."""

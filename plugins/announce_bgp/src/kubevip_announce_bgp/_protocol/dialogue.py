@@ -165,6 +165,7 @@ class Dialogue:
             return False
         for peering in leaving:
             peering.go_down()
+            peering.is_restarting = False
             self._loaded.remove(peering)
             del self._leaving[peering]
         return True

@@ -12,13 +12,17 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from kubevip_announce_bgp._protocol.session import Session
-    from kubevip_announce_bgp._protocol.table import RouteTable
+    from kubevip_announce_bgp._protocol.table import Rank, Route, RouteTable
 
 #: The MED of rank 0. Each higher rank lowers it by one, and routers prefer the lowest (RFC 4271 9.1.2.2).
 WORST_MED = (1 << 31) - 1
 
 #: RFC 8326: routers that know this community use the route last, from whatever AS it comes.
 GRACEFUL_SHUTDOWN = "65535:0"
+
+#: A MED does not pass the first router (RFC 4271 5.1.4), but the length of the AS path does. A demoted route's path is
+#: so much longer, which is more than `prepend` allows: if its node serves some clients, and if it serves none.
+_LONGER_FOR_SOME, _LONGER_FOR_NONE = 11, 12
 
 #: ExaBGP takes 50 prefixes in one turn of its loop. It sends 25 messages in a turn, and groups only plain IPv4.
 _GROUPED_PREFIXES, _SINGLE_PREFIXES = 45, 20
@@ -50,6 +54,15 @@ _NOTIFICATIONS = {
 _OPEN_ERROR = 2
 
 
+def _find_preference(route: Route, rank: Rank) -> tuple[bool, int, int]:
+    """Return whether a route is demoted, how often its AS is prepended, and its MED or -1; the smallest is the best."""
+    number = 0 if route.is_last_choice and (rank.is_demoted or rank.number is None) else rank.number
+    by_rank = -1 if number is None else WORST_MED - number % WORST_MED
+    if rank.is_demoted or route.is_last_choice:
+        return True, route.prepend + (_LONGER_FOR_SOME if number else _LONGER_FOR_NONE), by_rank
+    return False, route.prepend, by_rank if route.med is None else route.med
+
+
 class Peering:
     """One session. `families` are those that it carries, empty while it is not up; `problem` says why it is not."""
 
@@ -60,6 +73,8 @@ class Peering:
         self.problem = ""
         self.changed: dict[str, None] = {}
         """The prefixes that may differ from those that the router has."""
+        self.is_restarting = False
+        """Whether the last connection ended in a graceful restart, so that the router goes on using the routes."""
         self.former_name = ""
         """The name before an edit, which routes may still use."""
         self.retained: Collection[str] = ()
@@ -97,7 +112,10 @@ class Peering:
             case "state", "up":
                 self._go_up(table)
             case "state", "down":
-                self._explain(str(event.get("reason")))
+                reason = str(event.get("reason"))
+                if self.is_up:  # RFC 4724 4.2: an end without a notification is a restart
+                    self.is_restarting = bool(self.session.restart_seconds) and not _NOTIFICATION.match(reason)
+                self._explain(reason)
                 self.go_down()
             case "route-refresh", _:  # RFC 2918 4
                 self._asked_again.update(self._sent)
@@ -162,12 +180,14 @@ class Peering:
         words = [f"next-hop {self.session.next_hops[family]}"]
         communities = {it for route, _ in wanted for it in route.communities}.union(table.communities)
         preference = max((it.local_preference for it, _ in wanted if it.local_preference is not None), default=None)
-        ranks = [rank for _, rank in wanted if rank is not None]
-        if len(ranks) == len(wanted):
-            words.append(f"med {WORST_MED - max(ranks) % WORST_MED}")
-            if max(ranks) == 0:
-                communities.add(GRACEFUL_SHUTDOWN)
-                preference = 0
+        is_demoted, prepend, med = min(_find_preference(*it) for it in wanted)
+        if med >= 0:
+            words.append(f"med {med}")
+        if prepend and self.session.asn != self.session.local_asn:  # within one AS the path would count as a loop
+            words.append(f"as-path [ {f'{self.session.local_asn} ' * (1 + prepend)}]")
+        if is_demoted:
+            communities.add(GRACEFUL_SHUTDOWN)
+            preference = 0
         if preference is not None:
             words.append(f"local-preference {preference}")
         for word, colons in (("community", 1), ("large-community", 2)):

@@ -3,8 +3,8 @@
 An address belongs to a tenure, and a tenure to a lease. So one order renews, demotes or ends any number of routes.
 Orders of the control process are JSON objects; times are seconds of CLOCK_MONOTONIC, which all processes share.
 
-    {"do": "hold", "tenure": 1, "lease": 2, "until": 9.5, "rank": 7, "is_draining": false}   begins or changes a tenure
-    {"do": "put", "tenure": 1, "routes": {"192.0.2.1": [ROUTE, ...]}}                        each a `Route`, as an array
+    {"do": "hold", "tenure": 1, "lease": 2, "until": 9.5, "rank": 7, "is_draining": false, "is_demoted": false}
+    {"do": "put", "tenure": 1, "routes": {"192.0.2.1": [ROUTE, ...]}}    each a `Route`, as an array
     {"do": "renew", "lease": 2, "until": 9.6}
     {"do": "configure", "communities": ["65000:1"]}
     {"do": "drop", "address": "192.0.2.1"}
@@ -28,12 +28,22 @@ class Route(NamedTuple):
     local_preference: int | None = None
     peers: Sequence[str] = ()
     device: str = ""
+    med: int | None = None
+    prepend: int = 0
+    is_last_choice: bool = False
+
+
+class Rank(NamedTuple):
+    """The rank of a route's tenure. It `is_demoted` on an anycast node that does not serve all its clients."""
+
+    number: int | None = None
+    is_demoted: bool = False
 
 
 class _Tenure:
     def __init__(self) -> None:
         self.lease = 0
-        self.rank: int | None = None
+        self.rank = Rank()
         self.is_draining = False
         self.routes: dict[str, list[Route]] = {}  # by address
 
@@ -77,7 +87,8 @@ class RouteTable:
             case "hold":
                 tenure = self._tenures.setdefault(order["tenure"], _Tenure())
                 self._leave_lease(tenure)
-                tenure.lease, tenure.rank, tenure.is_draining = order["lease"], order["rank"], order["is_draining"]
+                tenure.lease, tenure.is_draining = order["lease"], order["is_draining"]
+                tenure.rank = Rank(order["rank"], order.get("is_demoted", order["rank"] == 0))
                 lease = self._leases.setdefault(tenure.lease, _Lease())
                 lease.tenures.add(tenure)
                 self._renew(lease, order["until"], now)
@@ -107,7 +118,7 @@ class RouteTable:
         changed, self._changed = self._changed, {}
         return changed
 
-    def wanted(self, prefix: str) -> Iterator[tuple[Route, int | None]]:
+    def wanted(self, prefix: str) -> Iterator[tuple[Route, Rank]]:
         """Yield the routes to a prefix that are to be announced now, each with the rank of its tenure."""
         for address in self._addresses.get(prefix, ()):
             tenure = self._holders[address]

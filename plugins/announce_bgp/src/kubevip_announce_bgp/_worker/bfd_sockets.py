@@ -5,16 +5,12 @@ from __future__ import annotations
 import errno
 import math
 import socket
-import struct
 import sys
 from contextlib import ExitStack, suppress
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip_announce_bgp._protocol.bfd import BfdSession, State
-from kubevip_netfilter.devices import GETROUTE, NETLINK_ROUTE
-from kubevip_netfilter.netlink import REQUEST, attribute, attributes_of, message
-from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_announce_bgp._worker.devices import find_device
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -34,9 +30,6 @@ _PACKETS_PER_TURN = 64
 #: A port that is taken is tried again after this long, and so is the device of a session that is down.
 _RETRY_SECONDS = 2.0
 
-_ROUTE = struct.Struct("=BB10x")  # struct rtmsg: the family, and the length of the destination
-_DESTINATION, _DEVICE, _GATEWAY, _VIA = 1, 4, 5, 18  # RTA_*
-
 
 class BfdPath:
     """One BFD session with its sockets.
@@ -50,7 +43,7 @@ class BfdPath:
     def __init__(self, session: Session, settings: BfdSettings, others: list[BfdPath], rng: Random) -> None:
         self.session, self.bfd = session, BfdSession(settings, rng)
         self.port = MULTIHOP_PORT if settings.is_multihop else SINGLE_HOP_PORT
-        self.device = find_device(session, settings)
+        self.device = find_device(session, is_multihop=settings.is_multihop)  # RFC 5881 3
         self._end = session.source, self.device, self.port
         self._seen = State.DOWN, 0
         with ExitStack() as opened:
@@ -79,7 +72,9 @@ class BfdPath:
         ends = [(it.selector, it.interface) for it in (session, self.session)]
         if ends[0] != ends[1] or session.bfd.is_multihop != self.session.bfd.is_multihop:
             return False
-        return self.bfd.state is State.UP or find_device(session, session.bfd) in (0, self.device)
+        if self.bfd.state is State.UP:
+            return True
+        return find_device(session, is_multihop=session.bfd.is_multihop) in (0, self.device)
 
     def close(self, others: list[BfdPath]) -> None:
         """Close the sockets that no other path needs."""
@@ -114,24 +109,6 @@ class BfdPath:
                 if error.errno != errno.EADDRINUSE:
                     raise
         return self._sender.bind((self.session.source, last))
-
-
-def find_device(session: Session, settings: BfdSettings) -> int:
-    """Return the index of a session's device; 0 if it has none. Over one hop that is the router's link (RFC 5881 3)."""
-    with suppress(OSError):
-        if session.interface:
-            return socket.if_nametoindex(session.interface)
-        if not settings.is_multihop:
-            address = ip_address(session.address)
-            head = _ROUTE.pack(socket.AF_INET6 if address.version == 6 else socket.AF_INET, address.max_prefixlen)
-            with NetlinkSocket(NETLINK_ROUTE) as netlink:
-                answer = next(
-                    netlink.ask(message(GETROUTE, REQUEST, 0, head + attribute(_DESTINATION, address.packed)))
-                )
-            route = attributes_of(answer.body, _ROUTE.size)
-            if _GATEWAY not in route and _VIA not in route:
-                return int.from_bytes(route.get(_DEVICE, b""), sys.byteorder)
-    return 0
 
 
 class BfdPaths:

@@ -27,7 +27,7 @@ SOCKET_NAME = "orders.sock"
 FORMAT = 1
 
 #: Counts the additions to this format. An older worker goes on after an upgrade, until an edit needs one of them.
-REVISION = 1
+REVISION = 2
 
 #: How long a worker may take after the order "stop".
 GOODBYE_SECONDS = 1.0

@@ -22,6 +22,7 @@ from kubevip_announce_bgp._protocol.session import read_session, write_configura
 from kubevip_announce_bgp._protocol.table import RouteTable
 from kubevip_announce_bgp._worker.bfd_sockets import BfdPaths
 from kubevip_announce_bgp._worker.confinement import die_with_parent
+from kubevip_announce_bgp._worker.devices import NeighbourLinks
 from kubevip_announce_bgp._worker.link import GOODBYE_SECONDS, connect
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class Speaker:
     def __init__(self) -> None:
         self._link, self._table, self._paths = connect(), RouteTable(), BfdPaths(SystemRandom())
         self._dialogue = Dialogue(self._table, configure)
+        self._links = NeighbourLinks()
         self._sessions: list[Session] = []
         self._former_names: Mapping[str, str] = {}
         self._stop_at = self._watchdog_seconds = math.inf
@@ -126,6 +128,7 @@ class Speaker:
         if self._paths.step(now):
             self._load_sessions()
         self._follow_bfd()
+        self._follow_links(now)
         self._dialogue.note_changes(self._table.take_changes(now))
         if command := self._dialogue.next_command(now):
             os.write(_TO_EXABGP, command.encode() + b"\n")  # one command at a time always fits into the pipe
@@ -156,12 +159,21 @@ class Speaker:
             elif is_back and not peering.is_connected:
                 self._dialogue.reconnect(name)
 
+    def _follow_links(self, now: float) -> None:
+        """End a session with a neighbour at once when their link has lost its carrier, as the router does."""
+        for name in self._links.find_dead(
+            {name: it.session for name, it in self._dialogue.peerings.items() if it.is_up}, now
+        ):
+            self._dialogue.peerings[name].problem = "the link to the router has no carrier"
+            self._dialogue.reconnect(name)
+
     def _describe(self, session: Session) -> dict[str, object]:
         if (peering := self._dialogue.peerings.get(session.name)) is None:
             return {"problem": self._paths.refused[session.name]}
         path = self._paths.by_name.get(session.name)
         return {
             "is_up": peering.is_up,
+            "is_restarting": peering.is_restarting and not peering.is_up,
             "families": peering.families,
             "problem": self._paths.refused.get(session.name) or peering.problem,
             "routes_sent": peering.routes_sent,

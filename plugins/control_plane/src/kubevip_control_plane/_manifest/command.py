@@ -176,7 +176,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--last-resort",
         action="store_true",
-        help="with --services: cordoned and excluded nodes hold the addresses that no other node can hold",
+        help="with --services: excluded nodes hold the addresses that no other node can hold",
     )
     _add_policy(parser, "; with raft, which always does, take them over from Pods that elect by Leases")
 

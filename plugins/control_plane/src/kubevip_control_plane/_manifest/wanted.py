@@ -81,7 +81,7 @@ class ManifestOptions:
     is_local_policy: bool = False
     """Each Service of externalTrafficPolicy Local has a Lease of its own, or had one before the change to raft."""
     is_last_resort: bool = False
-    """Cordoned and excluded nodes hold the addresses that no other node can hold."""
+    """Excluded nodes hold the addresses that no other node can hold."""
     metrics: str | None = None
     """The address and port at which each Pod serves metrics."""
     routing: Routing | None = None

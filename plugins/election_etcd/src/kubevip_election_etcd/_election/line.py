@@ -30,8 +30,8 @@ class Candidate:
 
     @property
     def grade(self) -> int:
-        """How much of the group the candidate can hold: 0 for nothing, 1 for a part, 2 for all."""
-        return (self.fitness > 0) + (self.fitness >= _HOLDS_ALL)
+        """How much of the group the candidate would serve: from 0 for nothing to 50 for all."""
+        return min(self.fitness, _HOLDS_ALL)
 
 
 class Line:

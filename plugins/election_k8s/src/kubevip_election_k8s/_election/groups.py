@@ -11,6 +11,7 @@ from attrs import define
 
 from kubevip import Candidacy, Cause, Following, Leading, Placement
 from kubevip_election_k8s._lease.candidate import Candidate
+from kubevip_election_k8s._lease.transfer import SOME_FITNESS, WHOLE_FITNESS
 from kubevip_k8s.leases import micro_time
 from kubevip_netfilter.clock import SLEEP_SECONDS, in_loop_time
 from kubevip_netfilter.clock import Clock as BootClock
@@ -60,8 +61,11 @@ class Candidacies:
 
     @property
     def fitness(self) -> int:
-        """The node's highest fitness among the groups."""
-        return max((report.candidacy.fitness.value for report in self._candidacies), default=0)
+        """The node's fitness for all groups together: their mean, unless it serves all of each."""
+        each = [report.candidacy.fitness.value for report in self._candidacies] or [0]
+        if min(each) >= WHOLE_FITNESS or not max(each):
+            return max(each)
+        return max(sum(min(it, WHOLE_FITNESS) for it in each) // len(each), SOME_FITNESS)
 
     @property
     def term(self) -> int | None:

@@ -31,7 +31,7 @@ MOVE_SECONDS = 5.0
 
 NOTHING: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
-#: The fitness to hold a part of a group, and all of it: a holder below either level wants a successor that reaches it.
+#: The least fitness of a successor, and that to serve all of a group: a holder below that wants a fitter successor.
 SOME_FITNESS, WHOLE_FITNESS = 1, 50
 
 #: A Lease leaves an unfit holder at most this often.
@@ -152,7 +152,7 @@ class Transfer:
         return min(given_up_at, wanted, self._again_at)
 
     def _change_of_holder(self, request: MoveRequest, now: float, fitness: int) -> Mapping[str, str | None]:
-        needed = SOME_FITNESS if fitness <= 0 else WHOLE_FITNESS if fitness < WHOLE_FITNESS else None
+        needed = max(fitness + 1, SOME_FITNESS) if fitness < WHOLE_FITNESS else None
         if request.fitness is None and request.to:
             is_over = request.to == self._node or (not request.is_ready and now - self._since >= MOVE_SECONDS)
             return NOTHING if is_over and request.to != self.to else {}
@@ -178,11 +178,14 @@ class Transfer:
         if request.successor == self._identity:
             self._came_at = now
         is_fit = fitness > 0
-        if fail_back_seconds is None or not is_fit:
+        # A holder that asks for no fitter node serves all; a less fit node would have to give the Lease back.
+        is_as_fit = fitness >= (WHOLE_FITNESS if request.fitness is None else max(request.fitness - 1, SOME_FITNESS))
+        if fail_back_seconds is None or not is_as_fit:
             self._wanted_since = math.inf
         else:
             self._wanted_since = min(self._wanted_since, now)
-            is_free = request.to in ("", self._node) and request.successor != self._identity
+            is_unanswered = request.fitness is not None and not request.successor
+            is_free = (request.to in ("", self._node) or is_unanswered) and request.successor != self._identity
             if is_free and now - self._wanted_since >= fail_back_seconds:
                 return {TO: self._node, SUCCESSOR: self._identity}
         if request.to == self._node != holder and is_fit and request.successor != self._identity:

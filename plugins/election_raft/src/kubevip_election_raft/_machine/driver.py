@@ -15,12 +15,13 @@ from collections.abc import Callable, Sequence
 
 from anyio import CapacityLimiter, Event, create_task_group, sleep, to_thread
 
+from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.values.messages import Message, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
-from kubevip_election_raft._disk.storage import Storage
+from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 from kubevip_netfilter.clock import Clock
 
@@ -38,6 +39,9 @@ LATE_PART = 0.2
 
 #: A late loop also reads late: the missed heartbeat may have arrived meanwhile, and reading it takes so many turns.
 TURNS_TO_READ = 2
+
+#: The pause before a save that the disk refused is tried again.
+RETRY_SECONDS = 1.0
 
 Action = Callable[[Node, float], Ready]
 
@@ -96,7 +100,7 @@ class Driver:
     async def run(self) -> None:
         """Keep time and disk until cancelled.
 
-        :raises ElectionError: when the disk refuses to save.
+        :raises StorageError: when the state on the disk is damaged.
         """
         async with create_task_group() as tg:
             tg.start_soon(self._save)
@@ -153,7 +157,7 @@ class Driver:
             self._save_wanted = Event()
             ready = self._unsaved
             assert ready is not None
-            seconds = await to_thread.run_sync(self._disk.save, ready, limiter=limiter)
+            seconds = await self._save_until_done(ready, limiter)
             is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # else maybe a trial
             if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
@@ -165,6 +169,21 @@ class Driver:
             if ready.messages:
                 self._send(ready.messages)
             self._report_saved(ready)
+
+    async def _save_until_done(self, ready: Ready, limiter: CapacityLimiter) -> float:
+        """Save, and return how long it took. A disk that refuses counts as one that hangs: holding needs no disk."""
+        began, logged = self._clock.now(), ""
+        while True:
+            try:
+                seconds = await to_thread.run_sync(self._disk.save, ready, limiter=limiter)
+                return self._clock.now() - began if logged else seconds
+            except StorageError:
+                raise
+            except ElectionError as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    logger.error("%s; it is tried again every %g s", error, RETRY_SECONDS)
+            await sleep(RETRY_SECONDS)
 
     def _report_saved(self, ready: Ready) -> None:
         self.do(lambda node, now: node.saved(ready, now))

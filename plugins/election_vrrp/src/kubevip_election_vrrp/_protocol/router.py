@@ -5,7 +5,7 @@ It differs from the RFC in ways that keepalived cannot mind:
 - A holder has a lease, which ends before any backup's timer does. A holder that was late for it becomes a backup.
 - Every router begins as a backup, also with priority 255.
 - The best backup skips the skew after a goodbye, if it knows that it is the best.
-- An unfit holder goes on holding with the lowest priority, and offers the group by priority 0 now and then. So a fit
+- An unfit holder goes on holding with a low priority, and offers the group by priority 0 now and then. So a fit
   backup takes over even without preemption, and the address stays up when all are unfit.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again.
 """
@@ -45,17 +45,20 @@ class Rank:
     is_fit: bool = True
 
 
-def rank_of(priority: int, *, weight: int = 0, fitness: int = 100, is_excused: bool = False) -> Rank:
-    """Return the rank of a node.
+def weigh(priority: int, *, weight: int = 0, passes_checks: bool = True, added: int = 0) -> int:
+    """Return a priority after keepalived's arithmetic.
 
-    :param is_excused: the node is drained, or cut off from its gateway; no weight counts then.
+    :param weight: the election's, which stands for all checks that have none of their own.
+    :param added: the sum of the checks' own weights that count now.
     """
-    is_fit = fitness >= _FIT
-    if is_excused or not (is_fit or weight):
-        return Rank(1 if is_excused or not fitness else 2, is_fit=False)
     if priority == OWNER:  # takes no weights
-        return Rank(OWNER)
-    return Rank(min(max(priority + (max(weight, 0) if is_fit else min(weight, 0)), 1), OWNER - 1))
+        return OWNER
+    return min(max(priority + added + (max(weight, 0) if passes_checks else min(weight, 0)), 1), OWNER - 1)
+
+
+def rank_of(priority: int, fitness: int) -> Rank:
+    """Return the rank of a node. An unfit node's priority says how much it serves, and stays below its own."""
+    return Rank(priority) if fitness >= _FIT else Rank(max(min(1 + fitness, priority - 1), 1), is_fit=False)
 
 
 @frozen(kw_only=True)
@@ -93,6 +96,8 @@ class Router:
         self.state, self.due, self.valid_until = State.FAULT, now, -math.inf
         self.rank, self.takeover, self.rivalries = Rank(1, is_fit=False), _FIRST, 0
         self.holder: Heard | None = None
+        self.may_hold = True
+        """False: a backup only listens, even when nobody holds."""
         self.other_priorities: tuple[int, ...] | None = None
         """The priorities of all other members when they are fit; None where the members are not known."""
         self._version, self._interval, self._fail_back = version, interval_seconds, fail_back_seconds
@@ -145,6 +150,9 @@ class Router:
         if self.state is State.HOLDER and now >= self.valid_until:
             self._listen(now, Takeover(kind="returned", why="this node was late", silent_since=self.valid_until))
         if now < self.due or self.state is State.FAULT:
+            return None
+        if self.state is State.BACKUP and not self.may_hold:
+            self.holder, self.due = None, now + self._interval
             return None
         if self.state is State.BACKUP:
             self.state, self.holder, self._until_offer = State.HOLDER, None, _OFFER_EVERY

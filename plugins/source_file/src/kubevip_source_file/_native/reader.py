@@ -166,12 +166,16 @@ class _Reader:
                 if group.fail_back != "never" and not group.prefer and not _has_priorities(file, group.election):
                     self._problem("failBack without prefer: there is nowhere to return to", "groups", name)
                 checks = tuple(self._health_checks(name, group.health_check))
+                if any(it.weight for it in checks) and not _has_priorities(file, group.election):
+                    message = "a check's weight changes a priority; give the members of a VRRP election theirs"
+                    self._problem(message, "groups", name, "healthCheck")
                 yield Group(
                     name=name,
                     election=group.election,
                     placement=group.placement,
                     health_check=checks[0] if checks else None,
                     further_checks=checks[1:],
+                    withdraws_when_unfit=group.when_unfit == "withdraw",
                     places=self.places.below("groups", name),
                 )
 
@@ -200,6 +204,7 @@ class _Reader:
             timeout_seconds=check.timeout or min(1.0, check.interval),
             rise=check.rise,
             fall=check.fall,
+            weight=check.weight,
         )
 
     def _vips(self, file: NativeFile) -> Iterator[VirtualIP]:

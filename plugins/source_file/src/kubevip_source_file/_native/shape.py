@@ -45,8 +45,11 @@ class NativeGroup:
     fail_back: Duration | Literal["never"] = "never"
     weight: int = 1
     health_check: Mapping[str, object] | tuple[Mapping[str, object], ...] | None = None
+    when_unfit: Literal["demote", "withdraw"] = "demote"
 
     def __attrs_post_init__(self) -> None:
+        if self.when_unfit == "withdraw" and not self.health_check:
+            raise ValueError("whenUnfit: withdraw needs a healthCheck, which says when a node may hold the group")
         if twice := sorted({name for name in self.prefer if self.prefer.count(name) > 1}):
             raise ValueError(f"prefer names {', '.join(twice)} more than once")
         if not 1 <= self.weight <= 256:
@@ -68,8 +71,11 @@ class NativeHealthCheck:
     timeout: Duration | None = None  # 1 s, or the interval if that is shorter
     rise: int = 2
     fall: int = 3
+    weight: int = 0
 
     def __attrs_post_init__(self) -> None:
+        if not -253 <= self.weight <= 253:
+            raise ValueError(f"expected a weight of -253 to 253, got {self.weight}")
         if not 0.1 <= self.interval <= 3600:
             raise ValueError(f"expected an interval of 100ms-1h, got {self.interval:g} s")
         if self.timeout is not None and not 0.01 <= self.timeout <= self.interval:
@@ -80,7 +86,7 @@ class NativeHealthCheck:
 
 
 #: The keys that the sections of health checks share; the rest is the provider's.
-HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall")
+HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall", "weight")
 
 
 @frozen(kw_only=True)

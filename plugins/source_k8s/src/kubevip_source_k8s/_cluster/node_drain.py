@@ -1,4 +1,4 @@
-"""Follows this node's object, so that a node that is cordoned or excluded gives its addresses to others."""
+"""Follows this node's object, so that a node that is cordoned, excluded or without network gives way to others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from anyio import Event, create_task_group, move_on_after
 
 from kubevip import Latest
 from kubevip_k8s import NODES, Reflector
-from kubevip_k8s.fields import inner
+from kubevip_k8s.fields import inner, objects
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban
@@ -28,8 +28,17 @@ log = logging.getLogger("kubevip.k8s")
 MOVE_SECONDS = 3.0
 
 
+#: The condition that a network plugin or a cloud sets while Pods on a node cannot be reached.
+_NO_NETWORK = "NetworkUnavailable"
+
+_WITHOUT_NETWORK = "without network"
+_MILD_REASONS = (NodeState.CORDONED.value, _WITHOUT_NETWORK)
+
+
 def _kept(node: JsonObject) -> JsonObject:
+    conditions = objects(inner(node, "status"), "conditions")
     return {
+        _NO_NETWORK: any((it.get("type"), it.get("status")) == (_NO_NETWORK, "True") for it in conditions),
         NodeState.CORDONED.value: inner(node, "spec").get("unschedulable") is True,
         NodeState.EXCLUDED.value: inner(node, "metadata", "labels").get(EXCLUDED, "false") not in NOT_EXCLUDED,
     }
@@ -43,7 +52,10 @@ def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
 
 
 class NodeDrain:
-    """Calls `on_change` when `reason`, `ban` or `own` changes. `reason` is one of `states`, "deleted", or "".
+    """Calls `on_change` when `reason`, `ban` or `own` changes.
+
+    `reason` is one of `states`, "deleted", "without network" or "". For a cordon or a lack of network the node is only
+    the last choice: its Pods may still be the only ones of a Service.
 
     :param is_last_resort: a drained node holds the addresses that no other node can, so there is never a `ban`. The
         label then counts only while some node lacks it: in a cluster of control-plane nodes alone it would drain them
@@ -88,6 +100,11 @@ class NodeDrain:
         return f"{what} no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
+    def is_last_choice(self) -> bool:
+        """Whether `reason` only makes this node the last choice."""
+        return self.reason.value in _MILD_REASONS
+
+    @property
     def is_known(self) -> bool:
         """Whether the `ban` is decided, or the API does not answer."""
         return self._is_last_resort or self.is_read
@@ -99,7 +116,7 @@ class NodeDrain:
 
     async def wait_until_allowed(self) -> None:
         """Return when this node may hold addresses."""
-        await self.reason.wait_until(lambda reason: self._is_last_resort or not reason)
+        await self.reason.wait_until(lambda reason: self._is_last_resort or reason in ("", *_MILD_REASONS))
 
     async def run(self) -> None:
         """Follow this Node until cancelled, and all Nodes once this one is drained."""
@@ -112,7 +129,7 @@ class NodeDrain:
 
     async def _ban_when_moved(self) -> None:
         while True:
-            await self.reason.wait_until(bool)
+            await self.reason.wait_until(lambda reason: reason not in ("", *_MILD_REASONS))
             with move_on_after(MOVE_SECONDS):
                 await self.wait_until_allowed()
             self._update_ban()
@@ -133,16 +150,19 @@ class NodeDrain:
         if self._was_listed and not self._own.objects:
             return "deleted"
         found = [state for own in self._own.objects.values() for state in self._states if own.get(state.value)]
-        if NodeState.EXCLUDED in found or (found and not self._is_last_resort):
+        found.sort(key=lambda state: state is not NodeState.EXCLUDED)
+        if NodeState.EXCLUDED in found:
             self._needs_others.set()
         others = (it for (_, name), it in self._all.objects.items() if name != self._node)
         if found and self._is_last_resort and all(it.get(NodeState.EXCLUDED.value) for it in others):
             found = [state for state in found if state is not NodeState.EXCLUDED]
-        return found[0].value if found else ""
+        lacks_network = any(own.get(_NO_NETWORK) for own in self._own.objects.values())
+        return found[0].value if found else _WITHOUT_NETWORK if lacks_network else ""
 
     def _set_reason(self, reason: str) -> None:
         if reason:
-            held = "only addresses that no other node can hold" if self._is_last_resort else "no addresses"
+            is_mild = self._is_last_resort or reason in _MILD_REASONS
+            held = "only addresses that no other node can hold" if is_mild else "no addresses"
             log.info("node %s is %s: it holds %s", self._node, reason, held)
         else:
             log.info("node %s is no longer %s: it holds addresses again", self._node, self.reason.value)
@@ -153,9 +173,9 @@ class NodeDrain:
 
     def _update_ban(self) -> None:
         ban = None
-        if self.reason.value and not self._is_last_resort:
+        if self.reason.value and not self._is_last_resort and not self.is_last_choice:
             nodes = self._all.objects.items()
-            others = frozenset(name for (_, name), it in nodes if not any(it.get(each.value) for each in self._states))
+            others = frozenset(name for (_, name), it in nodes if not it.get(NodeState.EXCLUDED.value))
             ban = Ban(node=self._node, reason=self.reason.value, others=others if self._all.synced.value else None)
         if ban != self.ban:
             self.ban = ban

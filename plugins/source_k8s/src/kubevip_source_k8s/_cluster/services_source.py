@@ -95,6 +95,8 @@ class Scope:
                 outcome = "changes of them are not seen"
             elif reflector is self.services:
                 outcome = "they get no addresses"
+            elif not self.waiting:  # they would only demote routes
+                continue
             else:
                 outcome = "Services that depend on them are left out"
             yield PLACES.problem(f"{kind}s {self._where} cannot be read, so {outcome}: {why}")
@@ -187,6 +189,7 @@ class ServicesSource:
         self._pool_maps: PoolMaps | None = None
         if config.pools is not None:
             self._pool_maps = PoolMaps(api, config.pools, rng, memory.recall if memory is not None else lambda _: None)
+        self._translator.knows_endpoints = lambda: all(it.endpoints.synced.value for it in self._scopes)
         self._update_announcer()
 
     async def run(self, feed: Feed) -> None:
@@ -313,6 +316,8 @@ class ServicesSource:
     async def _apply_waiting(self, scope: Scope) -> None:
         """Apply the waiting requests, some at a time, when the endpoints have been listed."""
         await scope.endpoints.synced.wait_until(bool)
+        if self._translator.uses_bgp:
+            self._on_taken(None)  # Services that still have no endpoints are demoted now
         while scope.waiting:
             for key, request in list(islice(scope.waiting.items(), SLICE)):
                 self._apply_request(scope, key, request)
@@ -351,7 +356,9 @@ class ServicesSource:
         self._publication.touch()
 
     def _on_drain(self) -> None:
-        self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban)
+        drain = self._drain
+        is_drained = bool(drain.reason.value) and not drain.is_last_choice
+        self._translator.set_drained(is_drained, drain.ban, is_last_choice=drain.is_last_choice)
         self._remember()
         self._update_announcer()
         self._publication.touch()
@@ -367,6 +374,8 @@ class ServicesSource:
         labels, annotations = labels_of(self._drain.own, "labels"), labels_of(self._drain.own, "annotations")
         advertising = Advertising() if self._pools is None else Advertising(pools=self._pools, labels=labels)
         self._translator.set_advertising(advertising)
+        for scope in self._scopes if self._translator.uses_bgp else ():
+            scope.needs_endpoints.set(True)
         announcer, self._peer_problems = make_announcer(self._config, labels, annotations, advertising.peers)
         self._translator.announcers = (announcer,) if self._config.bgp is not None or advertising.peers else ()
 

@@ -69,6 +69,13 @@ class Announcement:
         return evolve(vip, announcers=tuple(dict.fromkeys((*vip.announcers, BGP))), options=options)
 
 
+def as_last_choice(vip: VirtualIP) -> VirtualIP:
+    """Return the virtual IP with demoted routes."""
+    own = vip.options.get(BGP)
+    data = {**(own.data if isinstance(own, Section) else {}), "lastChoice": True}
+    return evolve(vip, options={**vip.options, BGP: Section(provider=BGP, data=data)})
+
+
 def _options_of(route: Route, address: IPAddress, *, is_alone: bool) -> dict[str, object]:
     options: dict[str, object] = {"communities": list(route.communities), "peers": list(route.peers)}
     if route.local_preference:

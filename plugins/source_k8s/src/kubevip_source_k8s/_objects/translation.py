@@ -14,7 +14,7 @@ from attrs import evolve, field, frozen
 
 from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
 from kubevip_k8s.leases import group_with_leases
-from kubevip_source_k8s._objects.advertising import ANYCAST, Advertising
+from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
@@ -117,7 +117,9 @@ class Translator:
         self._terms, self._may_hold = terms, may_hold
         self.announcers: tuple[Instance, ...] = ()
         """The announcers that the source configures itself."""
-        self._is_drained = False
+        self._is_drained = self._is_last_choice = False
+        self.knows_endpoints: Callable[[], bool] = lambda: False
+        """Returns whether endpoints have been listed, so that a Service without any has none."""
         self._ban: Ban | None = None
         self._subnets = Subnets()
         self._advertising = Advertising()
@@ -141,6 +143,11 @@ class Translator:
     def needs_endpoints(self, request: AddressRequest) -> bool:
         """Return whether the result of a request depends on endpoints."""
         return self._terms.balances or request.only_local or request.egress is not None
+
+    @property
+    def uses_bgp(self) -> bool:
+        """Whether addresses may have routes, which are demoted while their Services have no endpoints."""
+        return BGP in self._terms.announcers or bool(self._advertising.peers)
 
     def serves(self, service: Key) -> bool:
         """Return whether any request leads to `service`."""
@@ -195,6 +202,7 @@ class Translator:
         """Set the endpoints of a Service; return whether a request depends on a change in them."""
         if self.endpoints(service) == endpoints:
             return False
+        has_turned = self.uses_bgp and bool(active(self.endpoints(service))) != bool(active(endpoints))
         if endpoints:
             self._endpoints[service] = endpoints
         else:
@@ -202,7 +210,7 @@ class Translator:
         touched = self._of_service.get(service, ())
         self._dirty.update(dict.fromkeys(touched))
         for key in touched:
-            if (request := self._requests[key]).only_local:
+            if (request := self._requests[key]).only_local or has_turned:
                 self._dirty_addresses.update(dict.fromkeys(request.addresses))
         return bool(touched)
 
@@ -221,12 +229,12 @@ class Translator:
             self._advertising = advertising
             self.reconsider(None)
 
-    def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
-        """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
+    def set_drained(self, is_drained: bool, ban: Ban | None, *, is_last_choice: bool = False) -> None:
+        """Set whether this node leaves all groups to others, or comes last; under a `ban` it stands for none."""
         if ban != self._ban:
             self._ban = ban
             self.reconsider(None)
-        self._is_drained = is_drained
+        self._is_drained, self._is_last_choice = is_drained, is_last_choice
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
@@ -262,13 +270,16 @@ class Translator:
         )
 
     def _shared_groups(self) -> Iterator[Group]:
-        yield from (evolve(it, is_drained=self._is_drained) for it in self._advertising.groups)
+        yield from (self._with_choice(it) for it in self._advertising.groups)
         # One address of a subnet that this node has is enough: else one object could send all others elsewhere.
         is_far = bool(self._near[False]) and not self._near[True]
         for group in self._terms.groups:
-            yield evolve(group, is_drained=self._is_drained, is_second_choice=is_far)
+            yield self._with_choice(evolve(group, is_second_choice=is_far))
             for device in sorted(filter(None, self._devices)):
-                yield evolve(group, name=f"{group.name}-{device}", is_drained=self._is_drained)
+                yield self._with_choice(evolve(group, name=f"{group.name}-{device}"))
+
+    def _with_choice(self, group: Group) -> Group:
+        return evolve(group, is_drained=self._is_drained, is_last_choice=self._is_last_choice)
 
     def endpoints(self, service: Key) -> tuple[Endpoint, ...]:
         """Return the endpoints that were set for a Service."""
@@ -372,6 +383,12 @@ class Translator:
             places=first.places_with(GROUP),
         )
         vip = way.apply(vip, self._subnets, is_alone=is_alone)
+        if (
+            BGP in vip.announcers
+            and self.knows_endpoints()
+            and not any(active(self.endpoints(it.service)) for it in requests)
+        ):
+            vip = as_last_choice(vip)  # another cluster may announce the same address
         if way.is_anycast and not is_alone:
             return evolve(grant, vip=evolve(vip, group=ANYCAST, moves_group=False))
         is_far = vip.interface == "auto" and self._subnets.lack(address)
@@ -385,6 +402,7 @@ class Translator:
                 election=ANYCAST if way.is_anycast else terms.local_election,
                 is_drained=self._is_drained or (has_better_node and not own),
                 is_second_choice=is_far or has_better_node,
+                is_last_choice=self._is_last_choice,
                 places=first.places,
             )
             return evolve(grant, vip=evolve(vip, group=group.name, places=first.places), group=group)

@@ -1,7 +1,7 @@
 """Places groups on members, as leader, by the offers of the members that are there. Level-triggered.
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
-is unfit while another is fit, or cannot hold all of it while another can, or has a hung disk while another is as fit;
+is unfit while another is fit, or serves less of it than another would, or has a hung disk while another is as fit;
 an operator asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than
 the others, keeps its groups. An overloaded member gets a group only if no member that keeps up can hold as much of it.
 
@@ -35,7 +35,7 @@ from kubevip_election_raft._consensus.values.sizes import (
 #: A group leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: A member that is less fit than this cannot hold all of a group; a fitness between this and 100 moves no group.
+#: A member that is less fit than this cannot serve all of a group; a fitness between this and 100 moves no group.
 WHOLE_FITNESS = 50
 
 
@@ -357,9 +357,8 @@ def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | 
 
 
 def _grade(member: LiveMember, group: str) -> int:
-    """Return how much of a group can be held: 0 for nothing, 1 for a part, 2 for all."""
-    fitness = member.offers[group].fitness
-    return (fitness > 0) + (fitness >= WHOLE_FITNESS)
+    """Return how much of a group a member would serve: from 0 for nothing to `WHOLE_FITNESS` for all."""
+    return min(member.offers[group].fitness, WHOLE_FITNESS)
 
 
 def _rank(member: LiveMember, held_offer: Offer) -> int:

@@ -78,7 +78,7 @@ def _add_share(
     name = member.process.name
     for group, offer in member.offers.items():
         placement = placer.wanted.get(group)
-        if placement is None or group in moves or offer.prefer or offer.fitness < WHOLE_FITNESS:
+        if placement is None or group in moves or offer.prefer or not offer.fitness:
             continue
         holder = placement.process.name
         if load[holder] - offer.weight < math.floor(average) or load[name] + offer.weight > math.ceil(average):
@@ -86,6 +86,8 @@ def _add_share(
         if load[name] + offer.weight >= load[holder]:
             continue  # nothing would be gained
         held = live[holder].offers.get(group, offer) if holder in live else offer
+        if offer.fitness < min(held.fitness, WHOLE_FITNESS):
+            continue  # the group would come back
         if held.prefer or held.weight != offer.weight:
             continue  # the holder's file says otherwise, so the group might come back
         load[holder] -= offer.weight

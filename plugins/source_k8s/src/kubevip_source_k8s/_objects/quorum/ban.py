@@ -15,11 +15,6 @@ EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 #: These values exclude nothing, as in Kubernetes' service controller (strconv.ParseBool); any other does, also none.
 NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
-_REMEDIES = {
-    "cordoned": "Run `kubectl uncordon {node}`",
-    "excluded": f"Run `kubectl label node {{node}} {EXCLUDED}-`",
-}
-
 
 @frozen(kw_only=True)
 class Ban:
@@ -34,7 +29,7 @@ class Ban:
 
         :param candidates: the nodes with its endpoints, for the policy Local; None: any node would do.
         """
-        if self.others is None or self.reason not in _REMEDIES:
+        if self.others is None or self.reason != "excluded":
             return ""
         if candidates is None:
             is_dark, which = not self.others, "all nodes"
@@ -44,7 +39,7 @@ class Ban:
         if not is_dark:
             return ""
         return (
-            f"no node may hold its address: {which} are cordoned or excluded from load balancers. "
-            f"{_REMEDIES[self.reason].format(node=self.node)}, or apply the manifest with --last-resort "
+            f"no node may hold its address: {which} are excluded from load balancers. "
+            f"Run `kubectl label node {self.node} {EXCLUDED}-`, or apply the manifest with --last-resort "
             "(in a file: lastResort: true)"
         )
