@@ -1,8 +1,38 @@
 """The tenures of the held addresses, and until when the fence is open for the group of each.
 
-A group is opened by itself, or, where its election renews one lease for many groups, by the key of that lease: a
-renewal then costs the same however many groups there are. So does a plan: a group that its gate has opened *rests*,
-and no plan looks at it until something happens to it.
+A group is opened by its own key, or, where its election renews one lease for many groups, by a gate for that lease: a
+renewal then costs the same however many groups there are. So does a plan, because it skips the groups that rest.
+
+A group is in one of these states:
+
+    state     kept in               meaning
+    --------  --------------------  -------------------------------------------------------------------------
+    unknown                         No address of it is held here.
+    inherited `inherited`           The process before an upgrade left it open; no address is held yet.
+    awake     `_awake`              Every plan looks at it.
+    resting   `_groups` alone       Its gate is open, and the gate's renewals are all that it needs.
+    given     `_awake`, `_given`    It ends before its lease. Its end limits the gate until it is closed.
+
+    from               to       changed by                when
+    -----------------  -------  ------------------------  ---------------------------------------------------
+    unknown, inherited awake    `join`                    the first address of a tenure is held
+    inherited          unknown  `lower`                   an adopted address is taken off; the next plan closes
+    awake              resting  `note_opened`             the thread has opened its gate for this tenure
+    resting            awake    `join`, `leave`, `plan`   a new tenure, no address left, or something is due
+    awake, resting     given    `_end`, from the tenure   the election gives the group away
+    awake, given       unknown  `plan`                    no address of it is held; that plan closes it
+
+A key, a group's own or a gate, is renewed by one of two parties:
+
+    state     kept in                        renewed by              left when
+    --------  -----------------------------  ----------------------  -----------------------------------------
+    planned   `open_until` is past, `is_due` the next plan           `note_opened` has the outcome
+    open      `KernelThread.renews`          the thread alone        its lease ends, a group of it is given
+                                                                     away, or `reopen` follows a failure
+    shut      `is_shut`                      every plan, until open  `note_opened` finds it open
+
+`_moved` names the groups that the next plan has to renew or close, in any state. All of this runs in the event loop;
+the thread only calls `FenceKey.valid_until`.
 """
 
 from __future__ import annotations
