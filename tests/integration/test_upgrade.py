@@ -65,7 +65,7 @@ def status(subject: Kubevip, node: str) -> Any:
 
 
 @contextmanager
-def lab_of(nodes: int, folder: Path, vips: int = 1) -> Generator[tuple[Lab, Kubevip]]:
+def lab_of(nodes: int, folder: Path, vips: int = 1, proxy: str = "tcp") -> Generator[tuple[Lab, Kubevip]]:
     """Run nodes with the version that `folder / "current"` leads to: "old" at first."""
     use(folder / "current", folder / "old")
     os.environ["PYTHONPATH"] = str(folder / "current")
@@ -74,7 +74,11 @@ def lab_of(nodes: int, folder: Path, vips: int = 1) -> Generator[tuple[Lab, Kube
     def make(network: Any, plan: Any) -> Kubevip:
         subject.append(prepare_kubevip(network, plan, folder, "native", timing="relaxed"))
         for file in folder.glob("n?.yaml"):
-            file.write_text(file.read_text() + "  drain: 10m\n")
+            file.write_text(file.read_text() + f"  drain: 10m\n  proxy: {proxy}\n")
+        for name, daemon in subject[0].daemons.items() if proxy == "nft" else ():
+            daemon.arguments = [it.replace(",tcp", ",nft") for it in daemon.arguments]
+            with network.hosts[name].entered():
+                Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         return subject[0]
 
     with open_lab(lab_plan(nodes=nodes, backends=2, vips=vips), make) as lab:
@@ -192,6 +196,35 @@ def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, 
         "back": 0,
         "again": 2,
     }
+
+
+def test_no_client_of_the_kernel_notices_an_upgrade(tmp_path: Path) -> None:
+    """With `proxy: nft`. A version that could not go on with the table is refused, and a crash leaves no table."""
+    for name in ("old", "new", "earlier"):
+        install(tmp_path / name, "1.0.0")
+    with (tmp_path / "new" / "kubevip" / "_version.py").open("a") as module:
+        module.write(SLOW_START)
+    with (tmp_path / "earlier" / "kubevip" / "_daemon" / "handover.py").open("a") as module:
+        module.write("FORMATS = (1,)\n")
+
+    def body() -> list[Any]:
+        with lab_of(3, tmp_path, proxy="nft") as (lab, subject), open_watch(lab, 0.01) as watch:
+            holder = wait_until_ready(lab, watch, READY_SECONDS)
+            with watch.held(KEPT) as held:
+                began, seen = time.monotonic(), list[Any]()
+                for name in ("new", "earlier", "old"):
+                    use(tmp_path / "current", tmp_path / name)
+                    done = reload(lab, subject, holder)
+                    seen.append([done.returncode, done.stderr.strip().rpartition(": ")[2]])
+                watch.pump(1.0)
+                seen += [len(watch.probers["http"].since(began, REFUSED)), len(held.since(began, CLOSED))]
+            log = subject.daemons[holder].log
+            seen.append("writing it again" in log.read_text())
+            os.kill(subject.control_process(holder) or 0, signal.SIGKILL)
+            eventually(lambda: "done function=kubevip_proxy_nft" in log.read_text(), "the proxy's will")
+            return seen
+
+    assert sandbox.call(body) == [[0, ""], [1, "restart the daemon"], [0, ""], 0, 0, False]
 
 
 def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from attrs import evolve
 from tests.checkout import PARTS
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
 
-from kubevip import Section, structure
+from kubevip import BackendCheck, Duration, Section, structure
 from kubevip._plugins.machine import read_machine
 from kubevip.testing import make_host
 from kubevip_announce_arp._fence.fence import GATE_NAMES, Fence
@@ -41,6 +41,8 @@ table inet nat {
   chain in { type nat hook prerouting priority -100; meta l4proto { tcp, udp } th dport 7000 redirect to :7001; }
 }
 """
+#: A thousand listeners that check again and again would overrun the backends.
+ONCE = BackendCheck(type="tcp", interval=Duration(600), timeout=Duration(60))
 
 
 class Form(NamedTuple):
@@ -110,7 +112,7 @@ async def proxy(at: Scene, form: Form, folder: Path, tg):
     backends = (at.backend("a", form.version), at.backend("b", form.version))
     some = (ip_network("10.0.0.0/8"), ip_network("fd00::/8"))
     kinds = (NftOptions(), NftOptions(balance="roundRobin"), NftOptions(client_affinity=True, source_ranges=some))
-    first = listener(form.protocol, form.version, *backends, drain_seconds=0)
+    first = listener(form.protocol, form.version, *backends, drain_seconds=0, health_check=ONCE)
     wanted = [evolve(first, address=it, options=kinds[number % 2]) for number, it in enumerate(form.addresses)]
     for port, options in enumerate((*kinds, NftOptions(masquerade=False)), 6000):
         wanted += [
@@ -184,7 +186,9 @@ FORMS = [Form(4, "tcp", 1), Form(6, "udp", 1), Form(4, "udp", 1000), Form(6, "tc
 
 
 def test_every_writer_of_nf_tables_has_a_row() -> None:
-    writes = re.compile(r"WriterSocket\(|NftablesSocket\b[\s\S]*\.commit\(|NFTables\([\s\S]*\"add\"|[\[(]\"nft\", ")
+    writes = re.compile(
+        r"WriterSocket\(|NftablesSocket\b[\s\S]*\.commit\(|NFTables\([\s\S]*\"add\"|\"nft\", \"(add|-f)"
+    )
     writers = {
         file.relative_to(part / "src").parts[0]
         for part in PARTS

@@ -15,7 +15,7 @@ from tests.plugins.announce_arp.test_fence_netns import GATE, PACKED, make_fence
 from kubevip_announce_arp._fence.tables import LIFETIMES_MS, order
 from kubevip_announce_arp._upkeep import will
 from kubevip_netfilter.nftables import ARP, INET
-from kubevip_netfilter.nftables_orders import OrderSocket
+from kubevip_netfilter.nftables_sender import OrderSocket
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 pytestmark = pytest.mark.netns

@@ -133,6 +133,7 @@ def test_dead_backend_gets_nobody() -> None:
             return [one.is_up for one in said[-1].backends]
 
         async with proxy.serve(listener("udp", 4, *both, health_check=check), said.append):
+            await until(lambda: "goto draw4_at_udp_random_2" in run("nft", "list", "ruleset"), True)  # both have passed
             clients = [scene.connect("udp", 4) for _ in range(16)]
             before = sorted(who([say(client) for client in clients]))
             scene.stop("a")
@@ -291,7 +292,7 @@ def test_thousand_listeners_are_few_transactions(tmp_path: Path) -> None:
             for wanted in ({number: 10 for number in range(1000)}, {7: 9}, dict.fromkeys(range(1000), 0)):
                 before = generation()
                 for number, count in wanted.items():
-                    table.put((6, number, 80), "test", elements(number, count) if count else {})
+                    table.put(number.to_bytes(2), "test", elements(number, count) if count else {})
                 await table.settle()
                 assert not table.problem.value
                 commits.append(generation() - before)
@@ -417,7 +418,7 @@ def test_connections_end_with_their_backend_if_asked() -> None:
             async with proxy.serve(
                 listener("tcp", 4, Backend(address="a.test", port=9000), health_check=check), ignore
             ):
-                await until(lambda: ask(scene, "tcp", 4)[0], "a")
+                await until(lambda: "goto draw4" in run("nft", "list", "ruleset"), True)  # it has passed its check
                 client = scene.connect("tcp", 4)
                 before = say(client)
                 checked.close()

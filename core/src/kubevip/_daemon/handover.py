@@ -43,6 +43,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.app")
 
 FORMAT = 1
+#: The formats that this version reads. The file of 2 is that of 1; a service asks for it by `handover_format = 2` when
+#: versions that read only 1 cannot go on with its state.
+FORMATS = (FORMAT, 2)
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
 #: How long the rehearsal of the new version may take, and the time that its start gets for each second of that.
@@ -130,7 +133,7 @@ class Successor:
         """How long the successor may take to take over."""
         return min(max(SECONDS_PER_TRIAL * self._start_seconds, LEAST_SECONDS), MOST_SECONDS)
 
-    async def rehearse(self) -> str:
+    async def rehearse(self, needed_format: int = FORMAT) -> str:
         """Let the successor read its configuration and plugins without acting; return its version.
 
         :raises ControlError: when it does not start, or refuses something, in its own words.
@@ -151,7 +154,7 @@ class Successor:
         if done.returncode != 0 or not said:
             raise ControlError(f"the installed version does not start:\n{complaint}")
         answer = cast("dict[str, Any]", json.loads(said[-1]))
-        if FORMAT not in answer["formats"]:
+        if needed_format not in answer["formats"]:
             raise ControlError(f"kubevip {answer['version']} cannot go on where this version stops: restart the daemon")
         return str(answer["version"])
 

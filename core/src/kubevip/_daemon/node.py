@@ -31,7 +31,7 @@ from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
-from kubevip._daemon.handover import FORMAT, read_handed_over
+from kubevip._daemon.handover import FORMATS, read_handed_over
 from kubevip._daemon.identity import Identification
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
@@ -114,7 +114,7 @@ def rehearse(options: Options) -> int:
     import_module("kubevip_keeper._keeper")  # which is to become that of this version, too
     registry = load_plugins(options)
     _Node(options, registry, load(options, registry), NoKeeper())
-    print(json.dumps({"version": __version__, "formats": [FORMAT]}))
+    print(json.dumps({"version": __version__, "formats": FORMATS}))
     return 0
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from anyio import sleep
 
-from kubevip._daemon.handover import CORE, Successor, find_handovers, installed_software
+from kubevip._daemon.handover import CORE, FORMAT, Successor, find_handovers, installed_software
 from kubevip._daemon.keeper import KeeperLink
 from kubevip._version import __version__
 from kubevip.errors import ControlError
@@ -92,9 +92,11 @@ class Upgrades:
             raise ControlError("this daemon was started without a keeper, and cannot become another version")
         self._is_upgrading = True
         try:
-            find_handovers(self._reconciler.services())  # refuses before the trial costs anything
+            found = find_handovers(self._reconciler.services())  # refuses before the trial costs anything
             successor = Successor(program, sys.argv[1:])
-            version = await successor.rehearse()
+            version = await successor.rehearse(
+                max([FORMAT, *(getattr(it[2], "handover_format", FORMAT) for it in found)])
+            )
             logger.info("kubevip %s is installed, and is to take over from %s", version, __version__)
             handovers = find_handovers(self._reconciler.services())
             return await successor.take_over(handovers, self._describe_node, self._link, self._pause)

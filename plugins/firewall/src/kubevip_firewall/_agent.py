@@ -13,7 +13,7 @@ from kubevip.errors import AgentError
 from kubevip_firewall import _rules
 from kubevip_netfilter import nftables
 from kubevip_netfilter.nftables import INET
-from kubevip_netfilter.nftables_orders import OrderSocket, new_secret
+from kubevip_netfilter.nftables_sender import OrderSocket, new_secret
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 

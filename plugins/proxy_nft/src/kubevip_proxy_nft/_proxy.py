@@ -2,36 +2,30 @@
 
 from __future__ import annotations
 
-import errno
 import logging
-import os
-import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from anyio import CapacityLimiter, create_task_group, sleep, to_thread
+from attrs import evolve
 
 from kubevip import in_turns
 from kubevip.errors import ProxyError
-from kubevip_dataplane.pool import close_sockets, reserve_port, show_place
-from kubevip_proxy_nft._config import NftOptions
+from kubevip_dataplane.pool import close_sockets, reserve_port
 from kubevip_proxy_nft._kernel.counters import read_counts
 from kubevip_proxy_nft._kernel.settings import Settings
+from kubevip_proxy_nft._ports import refuse_own_server, reserve_datagrams
 from kubevip_proxy_nft._serving import KernelListener
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
+    from contextlib import AbstractAsyncContextManager
 
-    from kubevip import Listener, ListenerHealth, Machine, Serving
+    from kubevip import Handover, Listener, ListenerHealth, Machine, Serving, Standby
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.table import Table
-
-_IP_FREEBIND, _IPV6_FREEBIND = 15, 78  # linux/in.h, linux/in6.h
-
-#: Addresses that no server asks for (RFC 5737, RFC 3849): a server that has a port there has it on every address.
-_UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
 
 log = logging.getLogger("kubevip.nft")
 
@@ -40,62 +34,26 @@ log = logging.getLogger("kubevip.nft")
 COUNT_SECONDS, COUNT_PAUSE = 5.0, 100
 
 
-def refuse_own_server(listener: Listener, place: str) -> None:
-    """Refuse a listener of TCP if a server listens on exactly its address. A server on every address is no conflict.
-
-    :raises ProxyError: naming the place and the remedy.
-    """
-    assert listener.address is not None
-    address = str(listener.address).partition("%")[0]
-    if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
-        raise ProxyError(
-            f"load balancer {listener.name!r} cannot listen on {place}/tcp: "
-            "another process has the port on this address; stop that or choose another port"
-        )
-
-
-def _is_taken(address: str, port: int) -> bool:
-    is_6 = ":" in address
-    try:
-        with socket.socket(socket.AF_INET6 if is_6 else socket.AF_INET) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.setsockopt(*((socket.IPPROTO_IPV6, _IPV6_FREEBIND) if is_6 else (socket.IPPROTO_IP, _IP_FREEBIND)), 1)
-            probe.bind((address, port))
-    except OSError as error:
-        return error.errno == errno.EADDRINUSE
-    return False
-
-
-def reserve_datagrams(listener: Listener, place: str) -> None:
-    """Check that no process has the port of `listener`, which is on every address.
-
-    No socket stays: it would swallow datagrams while there is no backend, and clients would wait in vain. Without one
-    the kernel refuses them.
-
-    :raises ProxyError: naming the place and the remedy.
-    """
-    try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
-            probe.bind(("0.0.0.0", listener.port))
-    except OSError as error:
-        reason = os.strerror(error.errno or 0).lower()
-        if error.errno == errno.EADDRINUSE:
-            reason = "another process has the port; stop that, choose another port, or name virtual IPs in bindTo"
-        elif error.errno in (errno.EACCES, errno.EPERM):
-            reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
-        raise ProxyError(f"load balancer {listener.name!r} cannot have {place}/udp: {reason}") from error
-
-
 class NftProxy:
     """A `kubevip.abc.Proxy` for TCP and UDP.
 
     :param pool: checks the backends.
     :param machine: reads the devices of this machine.
+    :param before: the state that the previous version handed over.
     """
 
+    handover_format = 2
+    """Versions that read only the first format cannot go on with this table."""
+
     def __init__(
-        self, table: Table, closer: ConnectionCloser, pool: WorkerPool, machine: Callable[[], Machine]
+        self,
+        table: Table,
+        closer: ConnectionCloser,
+        pool: WorkerPool,
+        machine: Callable[[], Machine],
+        before: Mapping[str, Any],
     ) -> None:
+        self._before = dict(before.get("backends", {}))
         self._table, self._closer, self._pool = table, closer, pool
         self._settings = Settings(machine, self._notify_all)
         self._served: dict[KernelListener, None] = {}
@@ -141,36 +99,65 @@ class NftProxy:
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
         """Balance in the kernel while the body runs; see `kubevip.abc.Proxy`."""
-        options = listener.options if listener.options is not None else NftOptions()
-        if not isinstance(options, NftOptions):
-            raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
-        place = show_place(listener.address, listener.port)
-        if listener.tenure is not None and listener.tenure.remaining_seconds <= 0:
-            raise ProxyError(
-                f"load balancer {listener.name!r}: {place} is not balanced, because this node no longer leads group "
-                f"{listener.tenure.group!r}"
-            )
         async with AsyncExitStack() as stack:
-            if listener.address is not None:  # the kernel needs no socket, so servers of this node keep their ports
-                if listener.protocol == "tcp":
-                    refuse_own_server(listener, place)
-            elif listener.protocol == "udp":
-                reserve_datagrams(listener, place)
-            else:  # the socket does not listen: the kernel refuses clients while there is no backend
+            # On an address the kernel needs no socket, so servers of this node keep their ports.
+            if listener.address is None and listener.protocol == "udp":
+                reserve_datagrams(listener)
+            elif listener.address is None:  # it does not listen: the kernel refuses clients while there is no backend
                 stack.callback(close_sockets, await reserve_port(listener))
-            served = KernelListener(self._table, self._closer, self._pool, listener, options, self._settings, report)
-            self._served[served] = None
-            try:
-                await served.enter()
-                async with create_task_group() as tg:
-                    tg.start_soon(served.run)
-                    try:
-                        yield served
-                    finally:
-                        tg.cancel_scope.cancel()
-            finally:
-                del self._served[served]
-                await served.leave()
+            async with self._prepared(listener, report, listens=True) as served:
+                served.relay()
+                yield served
+
+    def stand_by(
+        self, listener: Listener, report: Callable[[ListenerHealth], None]
+    ) -> AbstractAsyncContextManager[Standby]:
+        """Check the backends, and keep the rules ready, while the body runs; see `kubevip.abc.SupportsStandby`."""
+        return self._prepared(listener, report, listens=False)
+
+    @asynccontextmanager
+    async def _prepared(
+        self, listener: Listener, report: Callable[[ListenerHealth], None], *, listens: bool
+    ) -> AsyncGenerator[KernelListener]:
+        served = KernelListener(
+            self._table,
+            self._closer,
+            self._pool,
+            listener,
+            self._settings,
+            report,
+            self._before,
+            is_bound=listener.is_bound or not listens,
+        )
+        refuse_own_server(listener)
+        self._served[served] = None
+        try:
+            served.enter()
+            if listens:
+                served.listen(listener.tenure)
+            await self._table.settle()
+            if self._table.problem.value:
+                raise ProxyError(f"load balancer {listener.name!r}: {self._table.problem.value}")
+            async with create_task_group() as tg:
+                tg.start_soon(served.endings.run)
+                try:
+                    yield served
+                finally:
+                    tg.cancel_scope.cancel()
+        finally:
+            del self._served[served]
+            await served.leave()
+
+    @asynccontextmanager
+    async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
+        """Leave the table at work without this process; see `kubevip.abc.SupportsHandover`."""
+
+        def describe() -> Handover:
+            table, of_pool = self._table.describe(), self._pool.hand_over()
+            backends = {served.key.hex(): served.endings.describe() for served in self._served}
+            return evolve(of_pool, state={**of_pool.state, "table": table, "backends": backends})
+
+        yield describe
 
     def status(self) -> Mapping[str, object]:
         """Return the proxy's fields for `kubevip status`."""

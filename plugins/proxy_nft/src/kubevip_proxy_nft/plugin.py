@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager, closing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kubevip import Provider, hookimpl
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Description, Finding, Host, Outlook, ProxyProvider
@@ -28,13 +28,14 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
     from kubevip_proxy_nft._proxy import NftProxy
 
     devices = subnet_devices(host.machine()) if config.flowtable else ()
+    before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
     async with (
-        open_table(host, devices) as table,
-        open_pool("kubevip_dataplane.tcp", 1, host.rng) as pool,
+        open_table(host, devices, before.get("table")) as table,
+        open_pool("kubevip_dataplane.tcp", 1, host.rng, host.handed_over, state_dir=host.state_dir) as pool,
         create_task_group() as tg,
     ):
         with closing(ConnectionCloser()) as closer:
-            proxy = NftProxy(table, closer, pool, host.machine)
+            proxy = NftProxy(table, closer, pool, host.machine, before)
             tg.start_soon(proxy.run)
             try:
                 yield proxy

@@ -31,7 +31,7 @@ from kubevip_announce_arp._fence.tables import (
     sizes_of,
 )
 from kubevip_netfilter.nftables import ARP, INET, keys_of
-from kubevip_netfilter.nftables_orders import new_secret
+from kubevip_netfilter.nftables_sender import new_secret
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

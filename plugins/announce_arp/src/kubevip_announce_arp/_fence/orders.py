@@ -12,7 +12,7 @@ import time
 from kubevip_announce_arp._fence.tables import DONE, FAMILIES
 from kubevip_netfilter.netlink import attributes_of
 from kubevip_netfilter.nftables import expressions_of
-from kubevip_netfilter.nftables_orders import OrderSocket
+from kubevip_netfilter.nftables_sender import OrderSocket
 
 TYPE_CHECKING = False  # the module typing is not worth its memory in a will
 if TYPE_CHECKING:

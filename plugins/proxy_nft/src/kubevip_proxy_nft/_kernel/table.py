@@ -11,7 +11,8 @@ import os
 import time
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, CapacityLimiter, Event, create_task_group, move_on_after, sleep, to_thread
 
@@ -19,16 +20,18 @@ from kubevip import Latest
 from kubevip.errors import ProxyError
 from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables import INET
+from kubevip_netfilter.nftables_sender import OrderSocket, new_secret
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 from kubevip_proxy_nft._kernel import will
 from kubevip_proxy_nft._rules import table as rules
+from kubevip_proxy_nft._rules.chains import order
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncGenerator, Mapping, Sequence
 
-    from kubevip import Host
+    from kubevip import Host, IPAddress
     from kubevip_netfilter.nftables import Change
     from kubevip_netfilter.nftables_sets import Sizes
     from kubevip_proxy_nft._rules.table import Elements
@@ -43,8 +46,13 @@ RETRY_SECONDS = 1.0
 #: other programs change rules all the time, the pause is so many times as long as the check took.
 CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 
-#: Where a listener is: its transport, address and port.
-Place = tuple[int, object, int]
+#: After an upgrade, the listeners that this version has not taken over by then are removed.
+ADOPTION_SECONDS = 30.0
+#: Of the table's sets and chains. A version goes on only with a table of its own layout.
+LAYOUT = 1
+
+#: Where a listener is: its key, of transport, address and port.
+Place = bytes
 Wanted = dict[str, "Elements"]
 
 
@@ -59,6 +67,9 @@ class Table:
         self.name, self._devices = name, devices
         self.has_flowtable = False
         self._netlink, self._is_installed = WriterSocket(name), False
+        self._orders, self._secret = OrderSocket(INET), new_secret()
+        self._orders.use(self._secret)
+        self._served: dict[IPAddress, set[object]] = {}  # the listeners that listen at each address
         self._can_refuse = True
         self._checked_in, self._pause = 0, CHECK_SECONDS  # the generation of the last check
         self._chains: set[str] = set()
@@ -83,10 +94,37 @@ class Table:
         self._change(place)
 
     def remove(self, place: Place, owner: object) -> None:
-        """Queue the removal of the listener at `place`, unless another owner has replaced it."""
-        if place in self._wanted and self._wanted[place][0] is owner:
+        """Queue the removal of the listener at `place`, unless another owner of this version has replaced it."""
+        if place in self._wanted and self._wanted[place][0] in (owner, None):
             del self._wanted[place]
             self._change(place)
+
+    def serve(self, address: IPAddress, owner: object) -> None:
+        """Let the listeners at `address` have an effect, at once.
+
+        :raises OSError: when the order cannot be sent.
+        """
+        owners = self._served.setdefault(address, set())
+        owners.discard(None)
+        owners.add(owner)
+        self._order(address)
+
+    def stop_serving(self, address: IPAddress, owner: object) -> None:
+        """Undo `serve`, at once if no other owner is left."""
+        if (owners := self._served.get(address)) is not None:
+            owners -= {owner, None}
+            if not owners:
+                del self._served[address]
+                with suppress(OSError):  # the rules have no effect without the address either
+                    self._order(address)
+
+    def _order(self, address: IPAddress) -> None:
+        body = order(address, is_served=address in self._served)
+        try:
+            self._orders.order(body)
+        except OSError:
+            self._orders.use(self._secret)  # which switches lo on
+            self._orders.order(body)
 
     async def settle(self) -> None:
         """Return when the kernel has all queued changes, or `problem` says why not."""
@@ -97,6 +135,52 @@ class Table:
         self._due[place] = None
         self._asked += 1
         self._wake.set()
+
+    # Upgrades
+
+    def describe(self) -> dict[str, object]:
+        """Return the state that `adopt` needs, JSON-compatible.
+
+        :raises BlockingIOError: while the kernel lacks a change.
+        """
+        if self._done.value < self._asked or self._due or not self._is_installed:
+            raise BlockingIOError("the table of the proxy is being changed")
+        return {
+            "layout": LAYOUT,
+            "written": self._netlink.describe(),
+            "chains": [*self._chains],
+            "can_refuse": self._can_refuse,
+            "secret": self._secret.hex(),
+            "served": [str(address) for address in self._served],
+            "has_flowtable": self.has_flowtable,
+            "listeners": {place.hex(): rules.describe_elements(it) for place, it in self._present.items()},
+        }
+
+    def adopt(self, described: Mapping[str, Any]) -> None:
+        """Go on with the table of the previous version, in the place of `open`. Its listeners go on balancing."""
+        listeners = described["listeners"].items()
+        self._present = {bytes.fromhex(place): rules.read_elements(elements) for place, elements in listeners}
+        self._wanted = {place: (None, elements) for place, elements in self._present.items()}
+        self._chains, self._can_refuse = set(described["chains"]), described["can_refuse"]
+        self._netlink.adopt(described["written"])
+        self._secret = bytes.fromhex(described["secret"])
+        self._orders.use(self._secret)
+        self._served = {ip_address(address): {None} for address in described["served"]}
+        self.has_flowtable = bool(self._devices)
+        self._is_installed = self.has_flowtable == described["has_flowtable"]
+        self._wake.set()
+
+    def has_inherited(self, place: Place) -> bool:
+        """Return whether the listener at `place` is still that of the previous version."""
+        return place in self._wanted and self._wanted[place][0] is None
+
+    async def remove_unadopted(self) -> None:
+        """Remove the listeners of the previous version that this one does not have, after a while."""
+        await sleep(ADOPTION_SECONDS)
+        for place in tuple(self._wanted):
+            self.remove(place, None)
+        for address in tuple(self._served):
+            self.stop_serving(address, None)
 
     # The kernel
 
@@ -112,7 +196,7 @@ class Table:
                 self._is_installed = False
             elif not self._wake.is_set():
                 continue
-            if not self._is_installed:
+            if is_new := not self._is_installed:
                 self._due |= dict.fromkeys(self._wanted)
             self._wake = Event()
             asked, due = self._asked, {place: self._wanted.get(place, (None, {}))[1] for place in self._due}
@@ -120,6 +204,8 @@ class Table:
             try:
                 with CancelScope(shield=True):
                     await to_thread.run_sync(self._carry_out, due, limiter=limiter)
+                for address in self._served if is_new else ():
+                    self._order(address)
                 problem = ""
             except OSError as error:
                 problem = explain(error)
@@ -142,6 +228,8 @@ class Table:
             if generation == self._checked_in:
                 return False
             self._checked_in = generation
+            for address in self._served:  # orders change that set meanwhile, so it cannot be counted
+                self._order(address)
             return not await to_thread.run_sync(self._is_intact, limiter=limiter)
         except OSError as error:
             log.debug("table %s cannot be read: %s", self.name, error)
@@ -178,7 +266,7 @@ class Table:
     def _install(self, changes: list[Change]) -> None:
         """Replace any table by a new one with these changes, in one transaction."""
         refusals = rules.install_refusals(self.name) if self._can_refuse else []
-        self._netlink.install([INET], [*rules.install(self.name), *refusals, *changes])
+        self._netlink.install([INET], [*rules.install(self.name, self._secret), *refusals, *changes])
         self._is_installed = True
         if self.has_flowtable:
             self._add_flowtable()
@@ -201,7 +289,7 @@ class Table:
 
     def close(self) -> None:
         """Remove the table, and close the socket."""
-        with self._netlink, suppress(OSError):
+        with self._netlink, self._orders, suppress(OSError):
             will.remove(self._netlink, self.name)
 
     def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
@@ -233,10 +321,13 @@ class Table:
 
 
 @asynccontextmanager
-async def open_table(host: Host, devices: Sequence[str] = ()) -> AsyncGenerator[Table]:
+async def open_table(
+    host: Host, devices: Sequence[str] = (), before: Mapping[str, Any] | None = None
+) -> AsyncGenerator[Table]:
     """Keep the table of an instance while the body runs; it is gone afterwards, also when the process dies.
 
     :param devices: see `Table`.
+    :param before: the previous version's description of the table that it left at work.
     :raises ProxyError: when this machine cannot, naming the remedy.
     """
     with lock_table(host.instance):
@@ -248,11 +339,15 @@ async def open_table(host: Host, devices: Sequence[str] = ()) -> AsyncGenerator[
         host.will(will.ORDER, will.FUNCTION, table.name.encode())
         try:
             try:
-                await to_thread.run_sync(table.open)
+                if before is not None and before["layout"] == LAYOUT:
+                    table.adopt(before)
+                else:
+                    await to_thread.run_sync(table.open)
             except OSError as error:
                 raise ProxyError(explain(error)) from error
             async with create_task_group() as tg:
                 tg.start_soon(table.run)
+                tg.start_soon(table.remove_unadopted)
                 try:
                     yield table
                 finally:

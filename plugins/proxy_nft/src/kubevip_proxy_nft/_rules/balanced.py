@@ -35,6 +35,8 @@ class Balanced:
     """How a new connection gets its backend: at random, in turn, or by its client's address."""
     sources: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients are let in; empty: all clients."""
+    is_waiting: bool = False
+    """Whether the first check of a backend is under way: clients get no answer, so that they try again."""
     former: frozenset[Target] = frozenset()
     """Backends that get no new connections, whose bytes still count."""
 

@@ -16,16 +16,21 @@ from itertools import product
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
+from kubevip_netfilter.nftables_orders import load_word
 from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
 from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft._rules.balanced import TRANSPORT_NAMES, TRANSPORTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+    from ipaddress import IPv4Address, IPv6Address
 
 #: All nodes draw alike for a client address.
 _SEED = 0x6B766970
+#: The chain of listeners that wait for a first check.
+WAITING = "waiting"
 
 
 def chain_that_draws(version: int, place: str, draws: str, turns: int, *, has_sources: bool, key: bytes) -> str:
@@ -70,7 +75,22 @@ def rules_of_destinations() -> Iterator[bytes]:
     yield to.is_for_others() + nft.verdict(nft.ACCEPT)
     for place in ("at", "any"):
         for version in FAMILIES:
-            yield to.is_ip(version) + _load_key(version, place)[0] + to.goes_by(f"listeners{version}_{place}")
+            start = to.is_ip(version) + (_is_served(version) if place == "at" else b"")
+            yield start + _load_key(version, place)[0] + to.goes_by(f"listeners{version}_{place}")
+
+
+def order(address: IPv4Address | IPv6Address, *, is_served: bool) -> bytes:
+    """Return the order that puts an address into the set `served`, or takes it out."""
+    return bytes((0, 0, address.version, is_served)) + address.packed
+
+
+def rules_for_orders() -> Iterator[bytes]:
+    """Yield the rules that carry out an `order`."""
+    for (version, family), is_served in product(FAMILIES.items(), (False, True)):
+        is_asked = load_word(nft.INET, 0) + nft.equals(bytes((0, 0, version, is_served)))
+        change = sets.change_set(sets.ADD if is_served else sets.DELETE, f"served{version}")
+        yield is_asked + load_word(nft.INET, 1, family.size) + change
+    yield nft.verdict(nft.DROP)
 
 
 def rules_of_sources() -> Iterator[bytes]:
@@ -103,8 +123,13 @@ def rules_that_refuse() -> Iterator[bytes]:
     unserved = to.is_new() + to.is_translated(is_so=False)
     yield unserved + ACCEPT_IN_A_COPY
     for version, transport in product(FAMILIES, TRANSPORTS):
-        has_port = _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
+        has_port = _is_served(version) + _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
         yield unserved + _is(version, transport) + has_port + to.reject(is_tcp=transport == "tcp")
+
+
+def _is_served(version: int) -> bytes:
+    family = FAMILIES[version]
+    return nft.load(nft.NETWORK, family.destination, family.size) + nft.is_in(f"served{version}")
 
 
 def _is(version: int, transport: str) -> bytes:

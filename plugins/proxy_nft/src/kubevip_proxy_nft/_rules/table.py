@@ -17,7 +17,9 @@ has the backends, too, and `ports` is not needed. A connection costs the same ho
 change sends only the elements that differ. Packets of connections that began are translated by the kernel's connection
 tracking: they survive every change.
 
-Only traffic for this machine is balanced. So a node that loses an address stops balancing for it at once.
+A node that stands by has all of that in the kernel, too. A listener at an address has an effect only while the address
+is in the set `served4`, which orders change without a transaction (`kubevip_netfilter.nftables_orders`), and only for
+traffic to this machine. So a node that loses an address stops balancing for it at once.
 
 A saved copy of the table balances nothing; `kubevip_netfilter.nftables_writer` says how.
 """
@@ -36,6 +38,7 @@ from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
 from kubevip_netfilter.nftables import INET, Change
+from kubevip_netfilter.nftables_orders import is_order
 from kubevip_proxy_nft._rules import chains
 from kubevip_proxy_nft._rules.balanced import TRANSPORT_NAMES, TRANSPORTS
 
@@ -51,6 +54,8 @@ DESTINATION_PRIORITY = -110
 SOURCE_PRIORITY = 90
 _PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
 _FLOWTABLE, _NEWFLOWTABLE, _INGRESS = "established", 22, 0  # NFT_MSG_NEWFLOWTABLE, NF_NETDEV_INGRESS
+#: Before connection tracking, and before any firewall.
+_ORDERS_PRIORITY = -400
 #: After all translations, when the answering end is known.
 COUNTING_PRIORITY = -90
 _PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
@@ -73,8 +78,8 @@ def table_name(instance: str) -> str:
     return "kubevip_balance_" + instance.replace("-", "_")
 
 
-def install(table: str) -> list[Change]:
-    """Fill a new table with its sets and chains, without listeners."""
+def install(table: str, secret: bytes) -> list[Change]:
+    """Fill a new table with its sets and chains, without listeners. It takes the orders that have `secret`."""
     changes: list[Change] = []
     for title, keys, data, more in _sets():
         flags = nft.SET_MAP if data else nft.SET_INTERVAL | nft.SET_FIELDS if title.startswith("sources") else 0
@@ -85,6 +90,12 @@ def install(table: str) -> list[Change]:
             values = nft.number(6, to.type_of(kind for kind, _ in data)) + nft.number(7, _length(data))
         key_type = to.type_of(kind for kind, _ in keys)
         changes.append(sets.add_set(INET, table, title, key_type, _length(keys), flags, values + more))
+    for version, family in to.FAMILIES.items():
+        changes.append(sets.add_set(INET, table, f"served{version}", family.kind, family.size, sets.DYNAMIC))
+    changes += nft.add_chain(INET, table, chains.WAITING, [nft.verdict(nft.DROP)])
+    changes += nft.add_chain(INET, table, "orders", chains.rules_for_orders())
+    takes = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
+    changes += nft.add_chain(INET, table, "take_orders", [takes], nft.hook("filter", _OUTPUT, _ORDERS_PRIORITY))
     for chain, hook in (("prerouting", _PREROUTING), ("output", _OUTPUT)):
         hooked = nft.hook("nat", hook, DESTINATION_PRIORITY)
         changes += nft.add_chain(INET, table, chain, chains.rules_of_destinations(), hooked)
@@ -149,7 +160,7 @@ class TransactionDraft:
 
     def _use(self, chain: str) -> None:
         self._old_chains.pop(chain, None)
-        if chain not in self.chains:
+        if chain not in self.chains and chain != chains.WAITING:
             self.chains.add(chain)
             self._new_chains += nft.add_chain(INET, self._table, chain, chains.rules_that_draw(chain))
 
@@ -179,6 +190,8 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
         if balanced.address is not None:
             found[f"ports{version}_at"] = {key: None}
         found[f"forwarded{version}_{place}"] = {key: None}
+        if balanced.is_waiting:
+            found[f"listeners{version}_{place}"] = {key: chains.WAITING}
         if not targets:
             continue
         ends = [end_of(target.address, target.port) for target in targets]
@@ -205,6 +218,28 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             name = f"{title}{target.address.version}_{place}"
             found[name] = {**found.get(name, {}), **counted}
     return found
+
+
+def describe_elements(found: Mapping[str, Elements]) -> dict[str, dict[str, object]]:
+    """Return the elements of a listener, JSON-compatible."""
+
+    def describe(value: str | bytes | RangeEnd | None) -> object:
+        if isinstance(value, RangeEnd):
+            return {"last": value.key.hex()}
+        return {"value": value.hex()} if isinstance(value, bytes) else value
+
+    return {title: {key.hex(): describe(it) for key, it in elements.items()} for title, elements in found.items()}
+
+
+def read_elements(described: Mapping[str, Mapping[str, str | dict[str, str] | None]]) -> dict[str, Elements]:
+    """Undo `describe_elements`."""
+
+    def read(value: str | dict[str, str] | None) -> str | bytes | RangeEnd | None:
+        if not isinstance(value, dict):
+            return value
+        return RangeEnd(bytes.fromhex(value["last"])) if "last" in value else bytes.fromhex(value["value"])
+
+    return {title: {bytes.fromhex(key): read(it) for key, it in keys.items()} for title, keys in described.items()}
 
 
 def _ranges(networks: Iterable[IPv4Network | IPv6Network], version: int) -> Iterator[tuple[bytes, bytes]]:

@@ -1,0 +1,68 @@
+"""Checks that no server of this machine has the port of a listener: the kernel would lead its clients elsewhere."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from typing import TYPE_CHECKING
+
+from kubevip.errors import ProxyError
+from kubevip_dataplane.pool import show_place
+
+if TYPE_CHECKING:
+    from kubevip import Listener
+
+_IP_FREEBIND, _IPV6_FREEBIND = 15, 78  # linux/in.h, linux/in6.h
+
+#: Addresses that no server asks for (RFC 5737, RFC 3849): a server that has a port there has it on every address.
+_UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
+
+
+def refuse_own_server(listener: Listener) -> None:
+    """Refuse a listener of TCP if a server listens on exactly its address. A server on every address is no conflict.
+
+    :raises ProxyError: naming the place and the remedy.
+    """
+    if listener.address is None or listener.protocol != "tcp":
+        return
+    place = show_place(listener.address, listener.port)
+    address = str(listener.address).partition("%")[0]
+    if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
+        raise ProxyError(
+            f"load balancer {listener.name!r} cannot listen on {place}/tcp: "
+            "another process has the port on this address; stop that or choose another port"
+        )
+
+
+def _is_taken(address: str, port: int) -> bool:
+    is_6 = ":" in address
+    try:
+        with socket.socket(socket.AF_INET6 if is_6 else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.setsockopt(*((socket.IPPROTO_IPV6, _IPV6_FREEBIND) if is_6 else (socket.IPPROTO_IP, _IP_FREEBIND)), 1)
+            probe.bind((address, port))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+def reserve_datagrams(listener: Listener) -> None:
+    """Check that no process has the port of `listener`, which is on every address.
+
+    No socket stays: it would swallow datagrams while there is no backend, and clients would wait in vain. Without one
+    the kernel refuses them.
+
+    :raises ProxyError: naming the place and the remedy.
+    """
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
+            probe.bind(("0.0.0.0", listener.port))
+    except OSError as error:
+        reason = os.strerror(error.errno or 0).lower()
+        if error.errno == errno.EADDRINUSE:
+            reason = "another process has the port; stop that, choose another port, or name virtual IPs in bindTo"
+        elif error.errno in (errno.EACCES, errno.EPERM):
+            reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
+        place = show_place(None, listener.port)
+        raise ProxyError(f"load balancer {listener.name!r} cannot have {place}/udp: {reason}") from error
