@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import Level as Level
     from kubevip._contract.health import ListenerHealth as ListenerHealth
     from kubevip._contract.health import RequestCounts as RequestCounts
+    from kubevip._contract.health import RouteHealth as RouteHealth
     from kubevip._contract.machine import Interface as Interface
     from kubevip._contract.machine import Machine as Machine
     from kubevip._contract.places import Place as Place
@@ -100,7 +101,7 @@ _HOMES = {
         ),
         "kubevip._contract.drained": "DrainedBackends",
         "kubevip._contract.election": "Candidacy Following Leadership Leading",
-        "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts",
+        "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts RouteHealth",
         "kubevip._contract.toolbox.latencies": "Latencies",
         "kubevip._contract.toolbox.latest": "Latest",
         "kubevip._contract.machine": "Interface Machine",

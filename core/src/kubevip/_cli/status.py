@@ -159,6 +159,10 @@ def _listeners(status: Status) -> Iterator[list[str]]:
         yield _cells(
             it.name, it.on, it.proxy, connections if it.is_listening else "closed", f"{count}  {down}".rstrip()
         )
+        for route in it.routes:
+            yield _cells(
+                f"  {route.name}", "", "", "", f"{route.backends_up}/{route.backends}" if route.backends else "-"
+            )
 
 
 def _agents(status: Status) -> Iterator[list[str]]:

@@ -19,6 +19,7 @@ MOST_TEXT_BYTES = 4096
 #: The types of check that each of these keys is for.
 _TYPES = {
     "path": ("http", "https"),
+    "method": ("http", "https"),
     "status": ("http", "https"),
     "host": ("tls", "http", "https"),
     "caFile": ("tls", "https"),
@@ -42,8 +43,10 @@ class BackendCheck:
     """The `Host` of the request, and the server name of TLS where `backendTls` has none; None: the backend's own."""
     path: str = "/"
     """The path that `http` and `https` request."""
-    status: int | None = None
-    """The status that a good answer has; None: any of 200 to 399."""
+    method: Literal["GET", "HEAD", "OPTIONS"] = "GET"
+    """The method of that request."""
+    status: int | str | None = None
+    """The status that a good answer has, or a range like "200-404"; None: any of 200 to 399."""
     send: str | None = field(default=None, repr=False)  # it may hold a password
     """Text that `tcp` and `tls` send."""
     send_hex: str | None = field(default=None, repr=False)
@@ -64,6 +67,12 @@ class BackendCheck:
     """Good answers in a row after which a backend that was down is used again."""
     fall: int = 3
     """Bad answers in a row after which a backend is down. The first answer after a start counts by itself."""
+
+    @property
+    def statuses(self) -> tuple[int, int]:
+        """The lowest and the highest status of a good answer."""
+        found = re.fullmatch(r"([0-9]{3})(?:-([0-9]{3}))?", "200-399" if self.status is None else str(self.status))
+        return (0, 0) if found is None else (int(found[1]), int(found[2] or found[1]))
 
     @property
     def sent_bytes(self) -> bytes:
@@ -89,8 +98,8 @@ class BackendCheck:
             problems.append(f"expected a host like shop.example.org, got {self.host[:80]!r}")
         if not self.path.startswith("/") or not self.path.isascii() or not self.path.isprintable() or " " in self.path:
             problems.append(f"expected a path like /healthz, got {self.path[:80]!r}")
-        if self.status is not None and not 200 <= self.status <= 599:
-            problems.append(f"expected a status of 200-599, got {self.status}")
+        if not 200 <= self.statuses[0] <= self.statuses[1] <= 599:
+            problems.append(f"expected a status of 200-599, got {str(self.status)[:20]}")
         if not 0.1 <= self.interval <= 3600:
             problems.append(f"expected an interval of 100ms-1h, got {self.interval:g} s")
         if not 0.01 <= self.timeout <= self.interval:
@@ -103,7 +112,15 @@ class BackendCheck:
 
     def _misplaced_keys(self) -> Iterator[str]:
         path = None if self.path == "/" else self.path
-        values = (path, self.status, self.host, self.ca_file, self.send, self.send_hex)
+        values = (
+            path,
+            None if self.method == "GET" else self.method,
+            self.status,
+            self.host,
+            self.ca_file,
+            self.send,
+            self.send_hex,
+        )
         for (key, types), value in zip(_TYPES.items(), values, strict=True):
             if value is not None and self.type not in types:
                 yield f"{key} is for {', '.join(types[:-1])} and {types[-1]}, not for {self.type}"

@@ -73,12 +73,22 @@ class BackendHealth:
 
 
 @frozen(kw_only=True)
+class RouteHealth:
+    """One route of a listener: its number of backends (0: it answers by itself), and of those that take clients."""
+
+    name: str
+    backends: int = 0
+    backends_up: int = 0
+    requests: RequestCounts | None = None
+
+
+@frozen(kw_only=True)
 class ListenerHealth:
     """The health of a listener: its open connections (a count), its backends, and its problem (empty: none).
 
     Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
     listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes the requests that
-    the proxy answered itself; None: it does not read HTTP.
+    the proxy answered itself; None: it does not read HTTP. `warning` is a fault that no client notices yet.
 
     `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
     better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
@@ -94,3 +104,5 @@ class ListenerHealth:
     is_broken: bool = False
     is_unusable: bool = False
     requests: RequestCounts | None = None
+    routes: tuple[RouteHealth, ...] = ()
+    warning: str = ""

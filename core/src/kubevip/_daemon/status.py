@@ -154,6 +154,10 @@ def _listener(listener: ListenerStatus) -> rows.ListenerRow:
         connect_errors=health.connect_errors,
         requests=_requests(health.requests),
         backends=tuple(map(_backend, health.backends)),
+        routes=tuple(
+            rows.RouteRow(it.name, it.backends, it.backends_up, _requests(it.requests)) for it in health.routes
+        ),
+        warning=health.warning,
     )
 
 

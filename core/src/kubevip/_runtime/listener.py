@@ -291,7 +291,7 @@ class ListenerTask:
     def _show(self, *, is_listening: bool, health: ListenerHealth) -> None:
         if self._is_leaving:
             return
-        if self._is_bound and self._tenure is None and not health.problem:
+        if self._is_bound and self._tenure is None and not (health.problem or health.warning):
             self._forget()  # the address is on another node, and the listener is ready
             return
         self._store.listeners[self._balancer.name, self._on] = ListenerStatus(

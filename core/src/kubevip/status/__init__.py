@@ -23,6 +23,7 @@ from kubevip.status._rows import (
     ProblemDetail,
     RefusalRow,
     RequestsRow,
+    RouteRow,
     ServiceDetail,
     ServiceRow,
     Status,
@@ -32,7 +33,7 @@ from kubevip.status._words import date, list_some, printable
 
 __all__ = [
     "BackendRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "ListenerRow", "MemberRow",
-    "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow", "ServiceDetail",
-    "ServiceRow", "Status", "VipRow", "date", "items", "list_some", "number", "part", "printable", "problems_of",
-    "read_row", "read_status", "row_to_json", "rows", "text",
+    "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow", "RouteRow",
+    "ServiceDetail", "ServiceRow", "Status", "VipRow", "date", "items", "list_some", "number", "part", "printable",
+    "problems_of", "read_row", "read_status", "row_to_json", "rows", "text",
 ]  # fmt: skip

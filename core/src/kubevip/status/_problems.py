@@ -40,6 +40,8 @@ class ProblemKind(StrEnum):
     VIP_WARNING = "vip-warning"  #: An address works, but an announcer warns.
     VIP_UNHELD = "vip-unheld"  #: No member holds an address.
     LISTENER_FAILED = "listener-failed"  #: A listener cannot serve its clients.
+    LISTENER_AT_RISK = "listener-at-risk"  #: A file of a listener is broken, or the name of a backend is gone.
+    ROUTE_DOWN = "route-down"  #: No backend of a route is up.
     BACKEND_DOWN = "backend-down"  #: Backends of a listener are down.
     GROUP_UNFIT = "group-unfit"  #: This node is less fit for a group than it could be.
     NO_SPARE = "no-spare"  #: No other node can take over a group.
@@ -166,6 +168,15 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
         if listener.problem:
             message = f"listener {listener.name} on {listener.on}: {listener.problem}"
             yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
+        if listener.warning:
+            message = f"listener {listener.name} on {listener.on}: {listener.warning}"
+            yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, "clients may notice it later")
+        if dark := [it.name for it in listener.routes if it.backends and not it.backends_up]:
+            message = f"listener {listener.name}: no backend of {_name_some(dark, 'route')} is up"
+            consequence, remedy = "the clients of that route are turned away", "start one of its backends"
+            yield ProblemDetail(
+                ProblemKind.ROUTE_DOWN, (listener.name, *dark), message, consequence, remedy, is_urgent=True
+            )
         if down := describe_down_backends(listener, status.time):
             used = sum(it.weight != 0 for it in listener.backends)
             message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"

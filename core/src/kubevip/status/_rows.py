@@ -165,6 +165,15 @@ class BackendRow(NamedTuple):
     requests: RequestsRow | None = None
 
 
+class RouteRow(NamedTuple):
+    """A route of a listener. The route "default" has the requests that take no other."""
+
+    name: str = ""
+    backends: int = 0  #: 0 if the route answers by itself
+    backends_up: int = 0
+    requests: RequestsRow | None = None
+
+
 class ListenerRow(NamedTuple):
     """A load balancer on one address and port of this node."""
 
@@ -179,6 +188,8 @@ class ListenerRow(NamedTuple):
     connect_errors: int = 0
     requests: RequestsRow | None = None
     backends: tuple[BackendRow, ...] = ()
+    routes: tuple[RouteRow, ...] = ()
+    warning: str = ""  #: a fault that no client notices yet, such as a broken file
 
 
 class PeerRow(NamedTuple):

@@ -270,6 +270,12 @@ def _listeners(table: _Table[ListenerRow]) -> Iterator[Metric]:
     yield from _backends(backends)
     yield from _requests("listener", table.expand(lambda it: [it.requests or RequestsRow()]))
     yield from _requests("backend", backends.expand(lambda it: [it.requests or RequestsRow()]))
+    routes = table.expand(lambda it: it.routes).label(route=lambda it: it.name)
+    yield routes.gauge(
+        "kubevip_route_backends", "Backends of a route; 0: it answers by itself.", lambda it: it.backends
+    )
+    yield routes.gauge("kubevip_route_backends_up", "Backends of a route that take clients.", lambda it: it.backends_up)
+    yield from _requests("route", routes.expand(lambda it: [it.requests or RequestsRow()]))
 
 
 def _backends(table: _Table[BackendRow]) -> Iterator[Metric]:
@@ -302,7 +308,7 @@ def _backends(table: _Table[BackendRow]) -> Iterator[Metric]:
 
 
 def _requests(kind: str, requests: _Table[RequestsRow]) -> Iterator[Metric]:
-    """Yield the HTTP requests of listeners or of backends."""
+    """Yield the HTTP requests of listeners, routes or backends."""
     yield requests.counter_by_code(
         f"kubevip_{kind}_http_requests",
         f"HTTP requests that a {kind} has answered, by the class of the status: 1xx to 5xx.",

@@ -11,11 +11,14 @@ from kubevip_web._page.markup import Content, Markup, element, join
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, ServiceRow
+    from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, RouteRow, ServiceRow
     from kubevip_web._facts.history import Takeover
     from kubevip_web._facts.rows import Address, Balancer
 
     Line = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
+
+#: The routes that are shown of one load balancer, those without a backend first.
+_MOST_ROUTES = 24
 
 
 def addresses(rows: Sequence[Address], now: float, pages: Mapping[str, str]) -> Markup:
@@ -95,16 +98,27 @@ def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) ->
             join(element("b", it.listener.name), _aside(f"{it.listener.on} {it.listener.proxy}")),
             node(it.node, pages),
             _connections(it.listener, it.samples),
-            _servers(it, now),
+            join(
+                _servers(it, now),
+                *map(
+                    _route,
+                    sorted(it.listener.routes, key=lambda route: bool(route.backends_up or not route.backends))[
+                        :_MOST_ROUTES
+                    ],
+                ),
+            ),
         ]
-        return cells, bool(it.listener.problem) or (it.count > 0 and not it.up)
+        has_dark_route = any(route.backends and not route.backends_up for route in it.listener.routes)
+        return cells, bool(it.listener.problem) or (it.count > 0 and not it.up) or has_dark_route
 
     return table(("Load balancer", "On", "Connections", "Backends"), map(line_of, rows))
 
 
 def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
     if not listener.is_listening:
-        return join(badge("stands by", "quiet"), element("span", listener.problem, class_="trouble"))
+        return join(
+            badge("stands by", "quiet"), element("span", listener.problem or listener.warning, class_="trouble")
+        )
     is_used = len(samples) > 1 and any(samples)
     waiting, errors = listener.waiting, listener.connect_errors
     return join(
@@ -114,8 +128,14 @@ def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
         _aside(waiting and f"{waiting:,} wait for a backend"),
         _aside(errors and f"connect errors: {errors:,}"),
         _requests(listener.requests),
-        _trouble(listener.problem),
+        _trouble(listener.problem or listener.warning),
     )
+
+
+def _route(route: RouteRow) -> Markup:
+    kind = "good" if route.backends_up == route.backends else "warn" if route.backends_up else "bad"
+    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else "answers itself"
+    return element("div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)))
 
 
 def _requests(requests: RequestsRow | None) -> Markup | None:
