@@ -63,6 +63,7 @@ def process(*command: str | Path, port: int) -> Generator[None]:
             yield
         finally:
             started.terminate()
+    wait_until(lambda: socket.create_server(("", port)).close() is None, f"the end of the workers on port {port}")
 
 
 @contextlib.contextmanager

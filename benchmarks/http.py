@@ -28,6 +28,7 @@ from functools import partial
 from pathlib import Path
 
 from anyio import run, sleep_forever
+from attrs import evolve
 from balancers import (
     DIRECT,
     SPLICING,
@@ -45,7 +46,8 @@ from report import Row, argument_parser, enter_network_namespace, publish
 BACKEND_PORT = 8000
 TLS, TCP = 100, 200  # from the plain port of a proxy to its others
 BODIES = {"128 bytes": 128, "64 kB": 64 << 10, "1 MB": 1 << 20, "16 MB": 16 << 20}
-CASES = ("small", "bodies", "tls", "idle")
+ROUTED, ROUTES = 300, 100  # the port with routes, from the plain one, and their number
+CASES = ("small", "routes", "bodies", "tls", "idle")
 
 #: For the least time of a processor: so many spells, each of so many requests on every connection.
 SPELLS, ROUNDS_PER_SPELL = 20, 4
@@ -91,6 +93,9 @@ frontend front
     bind 127.0.0.1:{port}
     bind 127.0.0.1:{tls_port} ssl crt {pem}
     default_backend back
+frontend routed
+    bind 127.0.0.1:{routed_port}
+{routes}
 backend back
     server one 127.0.0.1:{backend}
 frontend bytes
@@ -136,7 +141,8 @@ def subjects(folder: Path, python: str = sys.executable) -> Generator[tuple[Subj
     (folder / "back.conf").write_text(NGINX.format(folder=folder, content=served))
     (folder / "nginx.conf").write_text(NGINX.format(folder=folder, content=proxied).replace("nginx.pid", "front.pid"))
     for name, port, tuned in (("haproxy", 8001, dict.fromkeys(SPLICE, "")), ("splice", 8004, SPLICE)):
-        ports = {"port": port, "tls_port": port + TLS, "tcp_port": port + TCP}
+        ports = {"port": port, "tls_port": port + TLS, "tcp_port": port + TCP, "routed_port": port + ROUTED}
+        tuned = {**tuned, "routes": "\n".join(f"    use_backend back if {{ path_beg {it} }}" for it in routed_paths())}
         (folder / f"{name}.cfg").write_text(HAPROXY.format(**ports, **tuned, backend=BACKEND_PORT, pem=pem))
     commands = {
         "kubevip": (python, __file__, "--serve", "8003", "--pem", str(pem)),
@@ -151,6 +157,11 @@ def subjects(folder: Path, python: str = sys.executable) -> Generator[tuple[Subj
         for port in (BACKEND_PORT, *own.values(), *(port + TLS for port in own.values()), 8001 + TCP, 8003 + TCP):
             wait_for(port)
         yield tuple(Subject(name=name, port=own[name], pid=pid) for name, pid in started.items())
+
+
+def routed_paths() -> list[str]:
+    """Return the paths of the routes; the last one is asked for."""
+    return [*(f"/service{number}/" for number in range(1, ROUTES)), "/128bytes"]
 
 
 def make_certificate(file: Path) -> None:
@@ -168,7 +179,7 @@ async def serve(port: int, pem: Path) -> None:
 
     from kubevip import Backend, Listener
     from kubevip.testing import make_host
-    from kubevip_proxy_http._config import Certificate, FrontTls, HttpConfig, HttpOptions
+    from kubevip_proxy_http._config import Certificate, FrontTls, HttpConfig, HttpOptions, Route
     from kubevip_proxy_http.plugin import HTTP
     from kubevip_proxy_tcp._config import TcpConfig
     from kubevip_proxy_tcp.plugin import TCP as BYTES
@@ -184,7 +195,10 @@ async def serve(port: int, pem: Path) -> None:
                 name="tls", protocol="http", address=address, port=port + TLS, backends=backends, options=options
             )
             plain = Listener(name="tcp", protocol="tcp", address=address, port=port + TCP, backends=backends)
+            routes = tuple(Route(path=path, backends=(str(backends[0]),)) for path in routed_paths())
+            routed = evolve(listener, name="routed", port=port + ROUTED, options=HttpOptions(routes=routes))
             async with (
+                proxy.serve(routed, lambda health: None),
                 proxy.serve(listener, lambda health: None),
                 proxy.serve(encrypted, lambda health: None),
                 relay.serve(plain, lambda health: None),
@@ -321,6 +335,10 @@ def main(options: argparse.Namespace) -> None:
             rows += compare("128 bytes", "1/s", plain, rounds, rate)
             most = next(each.median for each in rows if each.subject == "haproxy")
             rows += compare(f"p99, {most / 2:,.0f}/s", "ms", plain, rounds, partial(p99, most=most))
+        if "routes" in asked:  # each beside itself without routes
+            for one in (it for it in plain if it.name != "nginx"):
+                both = (one, evolve(one, name=f"{one.name}+", port=one.port + ROUTED))
+                rows += compare(f"{ROUTES} routes (+)", "1/s", both, rounds, rate, peer=one.name)
         if "bodies" in asked:
             for body, connections in (("64 kB", 16), ("1 MB", 8), ("16 MB", 4)):
                 rows += body_rows(running, body, connections=connections, rounds=rounds, seconds=seconds)

@@ -22,6 +22,7 @@ shared:
   keepalive: 20s
   maxConnections: 5000
   balance: leastConnections
+  backups: first
   backendLimit.connections: 100
   backendLimit.waiting: 10
   backendLimit.timeout: 9s
@@ -34,6 +35,7 @@ shared:
   tls.certificates.0.keyFile: $other
   tls.clientCaFile: $ca
   tls.clientCertificate: optional
+  tls.leastVersion: "1.3"
   backendTls.serverName: backend.example
   backendTls.certFile: $other
   backendTls.keyFile: $other
@@ -92,6 +94,7 @@ core:
     healthCheck.expectHex & healthCheck.expect: ["6f6b", null]
     healthCheck.path & healthCheck.type & healthCheck.sendHex: [/healthz, http, null]
     healthCheck.status: 200
+    healthCheck.method: OPTIONS
     healthCheck.host: backend.example
     healthCheck.caFile & healthCheck.type & healthCheck.port: [$ca, https, 8443]
     proxy: nft
@@ -124,6 +127,7 @@ core:
     healthCheck.timeout: 15s
     healthCheck.rise: 1
     healthCheck.fall: 2
+    whenUnfit: withdraw
     prefer: [n1]
     failBack: 1m
     weight: 2
@@ -138,6 +142,8 @@ proxies:
     routes.0.serverName & routes.0.backends & /loadBalancers.0.backends.1:
       [git.example, ["10.0.1.4:8080"], {address: 10.0.1.4, port: 8080}]
     routes.0.backends & /loadBalancers.0.backends.1: [["10.0.1.5:8080"], {address: 10.0.1.5, port: 8080}]
+    routes.0.name: git
+    routes.0.healthCheck: {type: tcp}
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}
 - of: proxy http options
   at: loadBalancers.0.http
@@ -165,6 +171,39 @@ proxies:
     requestId: true
     accessLog.file: $log
     accessLog.format: json
+    requestHeaders.add: {Via: shop}
+    responseHeaders.add: {Via: shop}
+    errorPages.0.status & errorPages.0.text: [503, away]
+    errorPages.0.text: back soon
+    errorPages.0.contentType: text/plain
+    errorPages.0.file & errorPages.0.text: [$token, null]
+    routeOrder: written
+    routes.0.name: shop
+    routes.0.requestHeaders: {set: {A: b}, remove: [C], add: {D: e}}
+    routes.0.responseHeaders: {set: {A: b}, remove: [C], add: {D: e}}
+    routes.0.cookieAffinity: shop
+    routes.0.clientAffinity: false
+    routes.0.balance: roundRobin
+    routes.0.connectTimeout: 15s
+    routes.0.responseTimeout: 3m
+    routes.0.idleTimeout: 3h
+    routes.0.healthCheck: {type: http, interval: 20s, timeout: 15s}
+    routes.0.backendTls: {verify: false}
+    routes.0.when.0.of & routes.0.when.0.is: [method, [GET]]
+    routes.0.when.0.is: [GET, HEAD]
+    routes.0.when.0.begins & routes.0.when.0.is: [[G], null]
+    routes.0.when.0.ends & routes.0.when.0.begins: [[T], null]
+    routes.0.when.0.contains & routes.0.when.0.ends: [[E], null]
+    routes.0.when.0.hasLabels & routes.0.when.0.contains: [[GET], null]
+    routes.0.when.0.ignoreCase: true
+    routes.0.when.0.negate & routes.0.when.0.hasLabels: [true, [POST]]
+    routes.0.when.0.field & routes.0.when.0.of: [User-Agent, field]
+    routes.1.answer.status & routes.1.path: [302, /old]
+    routes.1.answer.text: moved
+    routes.1.answer.contentType: text/html
+    routes.1.answer.location: /new
+    routes.1.answer.keepPath: true
+    routes.1.answer.scheme & routes.1.answer.location & routes.1.answer.keepPath: [https, null, null]
 - of: proxy http options
   at: loadBalancers.0.http
   tls: true
@@ -173,7 +212,7 @@ proxies:
     /loadBalancers.0.backends: [{url: "https://10.0.1.3:8443"}]
     tls.certificates: [{certFile: $shop}]
     backendTls: {caFile: $ca, serverName: backend.example}
-  edits: {<<: *tls, backendTls.serverName: alias.example}
+  edits: {<<: *tls, backendTls.serverName: alias.example, tls.ciphers: ECDHE+AESGCM, tls.certificateFolder: $folder}
 - {of: proxy http, at: proxies.http, start: {/loadBalancers.0.type: http}, edits: {workers: 2}}
 - of: proxy nft options
   at: loadBalancers.0.nft
@@ -221,9 +260,14 @@ announcers:
     communities: ["1:2"]
     localPreference: 7
     peers: [main]
+    med: 5
+    prepend: 1
+    lastChoice: true
     also.0.communities: ["1:3"]
     also.0.localPreference: 8
     also.0.peers: [main]
+    also.0.med: 6
+    also.0.prepend: 2
     aggregationLength: 28  # `also` keeps the route to the address itself
     also.1.aggregationLength: 26
 - of: announcer route
@@ -326,6 +370,13 @@ elections:
     routers.0.group: web
     routers.0.addresses: [192.0.2.7]
     routers.0.peers: [10.0.1.98]
+- of: groups
+  at: groups.web
+  start:
+    /elections.vrrp: {id: 54, interface: e0, priority: 200}
+    election: vrrp
+    healthCheck: {type: tcp, port: 8080, interval: 20s, timeout: 15s}
+  edits: {healthCheck.weight: 10}
 - of: election etcd
   at: elections.side
   start: {<<: *side, type: etcd, endpoints: ["https://127.0.0.1:2379"]}

@@ -27,7 +27,7 @@ from tests.plugins.proxy_http.authority import Authority
 
 from kubevip import BackendCheck, Section, structure
 from kubevip.testing import free_port
-from kubevip_dataplane._control.watching import wire_check
+from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
@@ -254,3 +254,14 @@ def test_check_of_mysql_passes():
         [*mysqld, *listen, "--init-file=FOLDER/init.sql"],
     ):
         until(lambda: check_from_guide("MySQL", port), "")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_check_of_mariadb_passes():
+    port, options = free_port(), ["--no-defaults", "--datadir=FOLDER/data", "--innodb-log-file-size=8M"]
+    user = ["sh", "-c", "echo \"CREATE USER kubevip@'127.0.0.%';\" > FOLDER/init.sql"]
+    listen = ["--bind-address=127.0.0.1", f"--port={port}", "--socket=FOLDER/socket", "--skip-name-resolve"]
+    server = ["mariadbd", *options, *listen, "--init-file=FOLDER/init.sql"]
+    with database(["mariadb-install-db", *options, "--skip-test-db"], user, server):
+        until(lambda: check_from_guide("MariaDB", port), "")

@@ -12,7 +12,8 @@ import pytest
 from kubevip import BackendCheck
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, Pace
 from kubevip_dataplane._worker.probe import Expectation
-from kubevip_dataplane.worker import Loop
+from kubevip_dataplane.options import wire_check
+from kubevip_dataplane.worker import Loop, ProbeSettings
 
 from .bench import Server, SilentServer, is_readable
 
@@ -226,3 +227,15 @@ def test_expected_text_is_searched_in_the_body(answer: bytes, while_open: str | 
 def test_check_that_cannot_work_is_refused(keys: dict[str, Any], said: str) -> None:
     with pytest.raises(ValueError, match=said):
         BackendCheck(**keys)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"HTTP/1.0 200\nServer: nc\n\nfine",
+        b"HTTP/1.1 100 Continue\n\nHTTP/1.1 404 x\nTransfer-Encoding: chunked\n\n2\nfi\n2\r\nne\r\n0\n\n",
+    ],
+)
+def test_check_accepts_bare_line_feeds_and_a_range(answer: bytes) -> None:
+    check = BackendCheck(type="http", status="200-404", expect="fine")
+    assert ProbeSettings(wire_check(check)).expectation.judge(answer, is_complete=True) == ""

@@ -92,7 +92,7 @@ class Rig:
 
     @property
     def problem(self):
-        return self.reports[-1].problem if self.reports else ""
+        return self.reports[-1].problem + self.reports[-1].warning if self.reports else ""
 
 
 async def ask(connection, path="/shop"):
@@ -289,3 +289,21 @@ async def test_next_process_has_the_answer_without_a_resolver(provider, answers,
                 assert await rig.who() == {"ok"}
                 await rig.until(lambda: any((tmp_path / "names").glob("*")))
                 assert rig.problem == ""
+
+
+@every_http_proxy
+async def test_standby_knows_that_it_could_not_serve(provider, tmp_path):
+    """Without its certificate, or without a backend that passes."""
+    certificate = tmp_path / "late.pem"
+    async with open_rig(provider, tmp_path) as rig:
+        tls, replica = FrontTls(certificates=(Certificate(cert_file=certificate),)), rig.backend("replica", passes=())
+        async with rig.proxy.stand_by(
+            rig.listener(rig.backend("primary"), check=ONCE, tls=tls), rig.reports.append
+        ) as standby:
+            await rig.until(lambda: "late.pem cannot be used" in rig.problem and rig.reports[-1].is_unusable)
+            certificate.write_text(Authority(tmp_path).issue("shop.example").read_text())
+            await rig.until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("", False))
+            standby.set_backends([replica])
+            await rig.until(
+                lambda: (rig.problem, rig.reports[-1].is_unusable), ("none of its 1 backends answers", True)
+            )

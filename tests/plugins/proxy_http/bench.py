@@ -12,11 +12,18 @@ from tests.libs.dataplane.bench import Bench
 from kubevip_dataplane.pem import key_of, read_pem
 from kubevip_dataplane.worker import Message, Target
 from kubevip_proxy_http._config import HttpOptions, wire_options
+from kubevip_proxy_http._message.fields import read_fields
+from kubevip_proxy_http._message.heads import Request
 from kubevip_proxy_http._relay.listener import HttpListener
 from kubevip_proxy_http._relay.settings import HttpSettings
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+def request_for(target: bytes, lines: bytes = b"", method: bytes = b"GET") -> Request:
+    """Return a request as the proxy has read it."""
+    return Request(method, target, read_fields(lines), 0, False)
 
 
 class HttpBench(Bench):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.libs.dataplane.bench import Server, is_readable
+from tests.plugins.proxy_http.bench import request_for
 
 from kubevip_proxy_http._config import AccessLog, Route
 from kubevip_proxy_http._message.routing import Route as Rule
@@ -64,7 +65,7 @@ def test_routes_find_the_most_special(host: bytes, target: bytes, found: str | N
             Rule("a.example.org", "/shop/", ["a-shop"]),
         ]
     )
-    route, passed = routes.find(host, target)
+    route, passed = routes.find(host, request_for(target), "")
     assert (next(iter(route.backends), None), passed) == (found, target)
 
 

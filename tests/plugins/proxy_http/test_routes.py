@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 
 import pytest
 from tests.libs.dataplane.bench import Server
+from tests.plugins.proxy_http.bench import request_for
 
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http._message import routing
@@ -57,12 +58,16 @@ def own_answer(bench, request):
     ],
 )
 def test_all_spellings_of_a_path_take_one_route(target, backend, passed):
-    route, found = ROUTES.find(b"x", target)
+    route, found = ROUTES.find(b"x", request_for(target), "")
     assert (next(iter(route.backends), None), found) == (backend, passed)
 
 
 def test_prefix_goes_before_every_path_of_a_host():
-    assert [ROUTES.find(b"root", it)[1] for it in (b"/", b"/a?b", b"*")] == [b"/app/", b"/app/a?b", b"*"]
+    assert [ROUTES.find(b"root", request_for(it), "")[1] for it in (b"/", b"/a?b", b"*")] == [
+        b"/app/",
+        b"/app/a?b",
+        b"*",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -71,7 +76,7 @@ def test_prefix_goes_before_every_path_of_a_host():
 )
 def test_path_that_servers_read_differently_is_refused(target):
     with pytest.raises(Refused, match="read in different ways"):
-        ROUTES.find(b"x", target)
+        ROUTES.find(b"x", request_for(target), "")
 
 
 def test_backend_gets_the_path_of_its_url_first(make_bench):

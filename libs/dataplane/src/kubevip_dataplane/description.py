@@ -87,8 +87,15 @@ def find_broken_files(
         try:
             read_pem(files)
         except OSError as error:
-            message = f"{error.filename or files[0]} cannot be used ({error.strerror}): mend the file, or its path"
+            message = f"{error.filename or files[-1]} cannot be used ({error.strerror}): mend the file, or its path"
             yield balancer.places.problem(message, section, *path, severity=outlook.severity_of(error))
+
+
+def find_files_of_checks(checks: Iterable[BackendCheck | None]) -> Iterator[tuple[Sequence[str | int], PemFiles]]:
+    """Yield the files that the checks of routes name, for `find_broken_files`."""
+    for index, check in enumerate(checks):
+        if check is not None and check.ca_file is not None:
+            yield ("routes", index, "healthCheck", "caFile"), (str(check.ca_file),)
 
 
 def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -11,13 +12,17 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import Duration
+from kubevip_dataplane.pem import FOLDER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
-    from kubevip import Backend
+    from kubevip import Backend, BackendCheck
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import PemFiles
+
+#: The name of the route of the clients that take no other.
+DEFAULT_ROUTE = "default"
 
 
 def path_of(backend: Backend) -> str:
@@ -95,6 +100,8 @@ class RelayOptions:
 
     The latter suits connections of very different length. Each worker counts its own clients.
     """
+    backups: Literal["all", "first"] = "all"
+    """Whether all backups share the clients while no other backend is up, or only the first one that is up."""
     backend_limit: BackendLimit | None = None
     """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; left out: no
     limit."""
@@ -132,6 +139,7 @@ class RelayOptions:
             "keepaliveSeconds": self.keepalive,
             "mostConnections": -(-self.max_connections // workers),
             "balance": self.balance,
+            "backups": self.backups,
             "backendLimit": None if self.backend_limit is None else self.backend_limit.wire(workers),
             "slowStartSeconds": self.slow_start,
             "proxyProtocolFrom": [str(network) for network in self.proxy_protocol_from],
@@ -158,15 +166,22 @@ class Certificate:
 class FrontTls:
     """The TLS settings for clients."""
 
-    certificates: tuple[Certificate, ...]
+    certificates: tuple[Certificate, ...] = ()
     """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
     client_ca_file: Path | None = None
     """Authorities (PEM) whose certificates clients have to show; left out: clients show none."""
     client_certificate: Literal["required", "optional"] = "required"
     """With `clientCaFile`: whether a client without a certificate is turned away."""
+    certificate_folder: Path | None = None
+    """A folder of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
+    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
+    least_version: Literal["1.2", "1.3"] = "1.2"
+    """The oldest version of TLS that clients may speak."""
+    ciphers: str | None = None
+    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
 
     def __attrs_post_init__(self) -> None:
-        if not self.certificates:
+        if not self.certificates and self.certificate_folder is None:
             raise ValueError("certificates lists nothing: clients could be shown none")
 
 
@@ -199,9 +214,48 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
     if front is not None:
         for index, certificate in enumerate(front.certificates):
             yield ("tls", "certificates", index), certificate.files
+        if front.certificate_folder is not None:
+            yield ("tls", "certificateFolder"), (FOLDER, str(front.certificate_folder))
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
     if back.ca_file is not None:
         yield ("backendTls", "caFile"), (str(back.ca_file),)
     if back.cert_file is not None:
         yield ("backendTls", "certFile"), (str(back.cert_file), str(back.key_file or back.cert_file))
+
+
+def wire_check(check: BackendCheck) -> Message:
+    """Encode `check` for a worker."""
+    return {
+        "type": check.type,
+        "port": check.port,
+        "host": check.host,
+        "path": check.path,
+        "sendHex": check.sent_bytes.hex(),
+        "expectHex": check.expected_bytes.hex(),
+        "method": check.method,
+        "status": check.statuses[0] if check.status is not None else None,
+        "highestStatus": check.statuses[1],
+        "caFile": None if check.ca_file is None else str(check.ca_file),
+        "intervalSeconds": check.interval,
+        "timeoutSeconds": check.timeout,
+        "rise": check.rise,
+        "fall": check.fall,
+        "closeConnections": check.close_connections,
+    }
+
+
+def name_routes(written: Sequence[tuple[str, str]]) -> list[str]:
+    """Return the names of routes, from each one's `name` and a description; routes without a name never share one."""
+    counts = Counter(name or described for name, described in written)
+    return [
+        name or (described if counts[described] == 1 and described != DEFAULT_ROUTE else f"{described} #{number}")
+        for number, (name, described) in enumerate(written, 1)
+    ]
+
+
+def find_disagreements(key: str, routes: Iterable[tuple[Sequence[str], object]]) -> list[str]:
+    """Return a problem if routes, each given as its backends and its value of `key`, differ about one backend."""
+    seen: dict[str, object] = {}
+    disputed = [name for backends, value in routes for name in backends if seen.setdefault(name, value) != value]
+    return [f"routes: two that name {name} differ in {key}; give both the same" for name in disputed[:1]]

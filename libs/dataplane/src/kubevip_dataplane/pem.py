@@ -1,4 +1,4 @@
-"""Reads and judges the PEM files of TLS, and hands their content to OpenSSL. Standard library only.
+"""Reads the files of listeners, judges those of TLS, and hands their content to OpenSSL. Standard library only.
 
 The control process reads the files, and the workers get their content. So the last good content outlives a worker, and
 a node that stands by has it before a takeover.
@@ -14,10 +14,14 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
 
-__all__ = ["Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
+__all__ = ["FOLDER", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
 
 #: Files that are judged together: one with authorities, or a certificate's and its key's, which may be the same.
+#: Or one of the two marks below, and a path.
 PemFiles = tuple[str, ...]
+
+#: The mark of a folder of certificates, whose texts are a certificate's and its key's in turns; and of any other file.
+FOLDER, PLAIN = "folder:", "plain:"
 
 #: The texts of usable files, by `key_of`.
 Contents = dict[str, list[str]]
@@ -31,6 +35,8 @@ class PemError(OSError):
 
     def __init__(self, reason: str, file: str) -> None:
         super().__init__(None, reason, file)
+        self.usable: list[str] | None = None
+        """Of a folder: the texts of its other certificates."""
 
 
 def key_of(files: Sequence[str]) -> str:
@@ -39,7 +45,7 @@ def key_of(files: Sequence[str]) -> str:
 
 
 def read_text(file: str) -> str:
-    """Return the text of a small file; never waits for the writer of a pipe.
+    """Return the bytes of a small file as Latin-1; never waits for the writer of a pipe.
 
     :raises OSError: naming the file.
     """
@@ -49,7 +55,7 @@ def read_text(file: str) -> str:
         data = source.read(MOST_BYTES + 1)
     if len(data) > MOST_BYTES:
         raise PemError(f"it is longer than {MOST_BYTES >> 20} MiB", file)
-    return data.decode("ascii", "ignore")  # comments between the blocks may have any encoding
+    return data.decode("latin-1")
 
 
 def read_pem(files: Sequence[str]) -> list[str]:
@@ -57,12 +63,14 @@ def read_pem(files: Sequence[str]) -> list[str]:
 
     :raises OSError: naming the file that cannot be used.
     """
+    if files[0] in (FOLDER, PLAIN):
+        return _read_folder(files[1]) if files[0] == FOLDER else [read_text(files[1])]
     import ssl  # it takes 6 MB, which a node without TLS saves
 
     def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
         raise PemError("the key is encrypted; store it without a password", files[-1])
 
-    texts = [read_text(file) for file in files]
+    texts = [read_text(file).encode("ascii", "ignore").decode() for file in files]  # comments may have any encoding
     if "CERTIFICATE-----" not in texts[0]:
         raise PemError("it has no certificate in PEM", files[0])
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
@@ -80,6 +88,34 @@ def read_pem(files: Sequence[str]) -> list[str]:
         reason = error.reason.lower().replace("_", " ") if error.reason else "its PEM is damaged"
         raise PemError(reason, " or ".join(dict.fromkeys(files))) from error
     return texts
+
+
+def list_folder(folder: str) -> list[PemFiles]:
+    """Return the files of each certificate in `folder`, and of its key. Blocks.
+
+    :raises OSError: when the folder cannot be listed.
+    """
+    names = set(os.listdir(folder))
+    found: list[PemFiles] = []
+    for name in sorted(it for it in names if it.endswith((".pem", ".crt")) and not it.startswith(".")):
+        key = next((it for it in (f"{name}.key", f"{name[:-4]}.key") if it in names), name)
+        found.append((os.path.join(folder, name), os.path.join(folder, key)))
+    return found
+
+
+def _read_folder(folder: str) -> list[str]:
+    texts: list[str] = []
+    failure = None
+    for files in list_folder(folder):
+        try:
+            texts += read_pem(files)
+        except OSError as error:
+            failure = failure or PemError(str(error.strerror), error.filename or files[0])
+    if failure is None and texts:
+        return texts
+    failure = failure or PemError("it has no file *.pem or *.crt", folder)
+    failure.usable = texts or None
+    raise failure
 
 
 @contextmanager

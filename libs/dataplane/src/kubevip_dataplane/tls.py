@@ -8,6 +8,7 @@ from __future__ import annotations
 import select
 import socket
 import ssl
+from contextlib import suppress
 from fcntl import ioctl
 from termios import FIONREAD
 from typing import TYPE_CHECKING, Any, Protocol
@@ -117,6 +118,15 @@ class TlsSocket:
             pass  # close_notify was sent; the peer has not answered yet
         else:
             self._sock.shutdown(how)
+
+    def unwrap(self) -> Socket:
+        """Send close_notify, and return the plain socket, from which further bytes can be read and discarded.
+
+        OpenSSL takes data that arrives after its close_notify for an error, and reads no more.
+        """
+        with suppress(OSError):
+            self._tls.shutdown()
+        return self._sock
 
     def close(self) -> None:
         """Send close_notify, if that goes at once, and close the socket.

@@ -16,9 +16,10 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends, Target
+from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._backends.tally import Tally
+from kubevip_dataplane._backends.target import Target
 from kubevip_dataplane._messages import Message
 from kubevip_dataplane._worker.admission.proxy_protocol import Origin, encode_header
 from kubevip_dataplane._worker.admission.source_ranges import SourceRanges

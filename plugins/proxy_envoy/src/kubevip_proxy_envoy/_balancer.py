@@ -188,13 +188,19 @@ class Balancer:
         front = self._front
         is_own = front.is_broken or any(one.is_up for one in front.backends)  # else the problem is Envoy's
         reason = "it accepts no connection" if self._check is DEFAULT_CHECK else "it failed its health check"
+        down, files = dict.fromkeys(self._down, reason) | self._watch.down(), files_of(self._options, self._check)
+        used, unusable = {str(it) for it in self._watch.backends if it.weight}, self._pool.files.find_unusable(files)
+        is_dark = (
+            self._check is not DEFAULT_CHECK and bool(used) and used <= down.keys() and not self._watch.unchecked()
+        )
         self._health.tell(
             self._watch.backends,
-            dict.fromkeys(self._down, reason) | self._watch.down(),
+            down,
+            is_unusable=is_dark or bool(unusable),
             connections=front.connections,
             accepted=front.accepted,
-            problem=self._problem or (front.problem if is_own else ""),
-            warning=self._pool.files.find_problem(files_of(self._options, self._check)) or self._watch.find_warning(),
+            problem=unusable or self._problem or (front.problem if is_own else ""),
+            warning="" if unusable else self._pool.files.find_problem(files) or self._watch.find_warning(),
             is_broken=front.is_broken,
             requests={key: read_requests(*tally.wire()) for key, tally in self._tallies.items()},
         )

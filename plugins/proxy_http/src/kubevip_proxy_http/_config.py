@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from attrs import field, frozen
+from attrs import asdict, field, frozen
 
 from kubevip import Duration, RequestCounts
 from kubevip_dataplane.options import (
@@ -19,17 +17,25 @@ from kubevip_dataplane.options import (
     check_workers,
     find_bad_numbers,
     find_bad_timeouts,
+    find_disagreements,
     find_pem_files,
+    name_routes,
+    wire_check,
 )
-from kubevip_proxy_http._message.grammar import TOKEN
+from kubevip_dataplane.pem import PLAIN
+from kubevip_proxy_http._route_config import Headers, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_dataplane.pem import PemFiles
     from kubevip_dataplane.pool import Message
+    from kubevip_proxy_http._route_config import Condition
 
 __all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "HttpConfig", "HttpOptions", "Route"]
 
-#: The proxy writes these fields itself: they say where a message ends, or are about one connection.
-_FRAMING = ("connection", "content-length", "keep-alive", "te", "transfer-encoding", "upgrade")
+#: The statuses of the errors that the proxy answers by itself.
+_OWN_ERRORS = (400, 403, 408, 414, 431, 501, 502, 503, 504, 505)
 
 
 @frozen(kw_only=True)
@@ -44,57 +50,24 @@ class HttpConfig:
 
 
 @frozen(kw_only=True)
-class Route:
-    """Requests that go to some of the backends only, or are treated in a way of their own."""
+class ErrorPage:
+    """The body of one of the proxy's own errors."""
 
-    host: str = ""
-    """The host of the requests, or `*.example.org` for all hosts below it; left out: any."""
-    path: str = "/"
-    """The path of the requests, including all paths below it."""
-    backends: tuple[str, ...] = ()
-    """The backends of this load balancer that serve these requests, as `HOST:PORT`; left out: the backends that no
-    route names."""
-    replace_prefix: str | None = None
-    """The path that backends get in place of `path`; `/` strips it."""
-    source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients may send these requests; others get a 403. The load balancer's own list applies, too."""
-    redirect_to_https: bool | None = None
-    """Whether these requests are redirected to HTTPS; left out: as the load balancer says."""
+    status: int
+    """The status of that error."""
+    file: Path | None = None
+    """The file that has the body; it is read again when it changes."""
+    text: str | None = None
+    """The body itself."""
+    content_type: str = "text/html; charset=utf-8"
+    """The body's type."""
 
     def __attrs_post_init__(self) -> None:
-        if not self.path.startswith("/"):
-            raise ValueError(f"expected a path like /shop, got {self.path!r}")
-        if self.replace_prefix is not None and not re.fullmatch(r"/[^?#]*", self.replace_prefix):
-            raise ValueError(f"replacePrefix: expected a path like / or /v2, got {self.replace_prefix[:80]!r}")
-        if not (self.backends or self.source_ranges or self.replace_prefix or self.redirect_to_https is not None):
-            raise ValueError("backends lists nothing, and no other key says what these requests get")
-
-
-@frozen(kw_only=True)
-class Headers:
-    """Changes to the header fields of each request, or of each response."""
-
-    set: Mapping[str, str | int] = field(factory=dict[str, str | int])
-    """Fields by name; each takes the place of all fields of that name."""
-    remove: tuple[str, ...] = ()
-    """Names of fields that are left out."""
-
-    def __attrs_post_init__(self) -> None:
-        problems: list[str] = []
-        for name in (*self.set, *self.remove):
-            if not re.fullmatch(TOKEN.decode(), name):
-                problems.append(f"expected the name of a field, like X-Frame-Options, got {name[:80]!r}")
-            elif name.lower().replace("_", "-") in _FRAMING:
-                problems.append(f"{name} cannot be changed: the proxy writes it for each connection")
-        if any(name.lower() == "host" for name in self.remove):
-            problems.append("Host cannot be removed; set it instead")
-        if len({name.lower() for name in self.set}) < len(self.set):
-            problems.append("set names a field twice; upper and lower case are the same there")
-        for name, value in self.set.items():
-            if not str(value).replace("\t", " ").isprintable():
-                problems.append(f"the value of {name[:80]!r} has a line break or another control character")
-        if problems:
-            raise ValueError("; ".join(problems))
+        if (self.file is None) == (self.text is None):
+            raise ValueError("expected either file or text")
+        if self.status not in _OWN_ERRORS:
+            raise ValueError(f"status: expected one of {', '.join(map(str, _OWN_ERRORS))}, got {self.status}")
+        check_content(self.text or "", self.content_type)
 
 
 @frozen(kw_only=True)
@@ -132,8 +105,12 @@ class HttpOptions(RelayOptions):
     """The name of a cookie that keeps a client at its backend, also behind a translated address. Its value reveals
     nothing about the backend."""
     routes: tuple[Route, ...] = ()
-    """Which backends serve a host, or a path and the paths below it: the most specific route that fits. Other requests
-    go to the backends that no route names."""
+    """Which backends serve a host, or a path and the paths below it: one of the routes that fit. Other requests go
+    to the backends that no route names."""
+    route_order: Literal["specific", "written"] = "specific"
+    """Which route takes a request that several fit: the most specific one, or the first."""
+    error_pages: tuple[ErrorPage, ...] = ()
+    """Bodies for the proxy's own errors."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks whose clients are served; others get a 403. Default: all clients. Behind a proxy of `trustedProxies` or
     `proxyProtocolFrom` the client is the one that this proxy names."""
@@ -168,23 +145,52 @@ class HttpOptions(RelayOptions):
         problems += find_bad_numbers(
             httpsPort=(self.https_port, 1, 65535), maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20)
         )
-        if self.cookie_affinity is not None and not re.fullmatch(r"[0-9A-Za-z_-]{1,64}", self.cookie_affinity):
-            problems.append(f"cookieAffinity: expected 1-64 letters, digits, _ or -, got {self.cookie_affinity[:80]!r}")
+        problems += find_bad_cookie(self.cookie_affinity)
+        problems += find_disagreements("healthCheck", ((it.backends, it.health_check) for it in self.routes))
+        problems += find_disagreements("backendTls", ((it.backends, it.backend_tls) for it in self.routes))
+        if self.route_order != "written" and any(route.when for route in self.routes):
+            problems.append(
+                "routes: when needs `routeOrder: written`, because no condition is more specific than another"
+            )
+        if len({page.status for page in self.error_pages}) < len(self.error_pages):
+            problems.append("errorPages: two have the same status; keep one")
         return problems
+
+    def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
+        """Yield the files that the workers need, each with the path of its key."""
+        yield from find_pem_files(self.tls, self.backend_tls)
+        for index, route in enumerate(self.routes):
+            for path, files in find_pem_files(None, route.backend_tls or BackendTls()):
+                yield ("routes", index, *path), files
+        for index, page in enumerate(self.error_pages):
+            if page.file is not None:
+                yield ("errorPages", index, "file"), (PLAIN, str(page.file))
 
 
 def wire_options(options: HttpOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
+    names = name_routes([(route.name, route.host + route.path) for route in options.routes])
     return options.wire(workers) | {
         "headerSeconds": options.header_timeout,
         "requestSeconds": options.request_timeout,
         "responseSeconds": options.response_timeout,
         "mostHeaderBytes": options.max_header_bytes,
         "cookieAffinity": options.cookie_affinity,
-        "routes": [_route(route, options) for route in options.routes],
+        "routes": [_route(name, route, options) for name, route in zip(names, options.routes, strict=True)],
+        "isInWrittenOrder": options.route_order == "written",
+        "usesDrained": any(it.cookie_affinity for it in options.routes) or bool(options.cookie_affinity),
+        "errorPages": [
+            {
+                "status": page.status,
+                "file": page.file and str(page.file),
+                "text": page.text,
+                "contentType": page.content_type,
+            }
+            for page in options.error_pages
+        ],
         "requestSourceRanges": [str(network) for network in options.source_ranges],
         "redirectToHttps": options.redirect_to_https,
-        "needsBackends": not options.redirect_to_https,
+        "needsBackends": not options.redirect_to_https and not any(route.answer for route in options.routes),
         "httpsPort": options.https_port,
         "requestHeaders": _headers(options.request_headers),
         "responseHeaders": _headers(options.response_headers),
@@ -194,29 +200,67 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),
         "tls": None if options.tls is None else _front(options.tls),
         "backendTls": _back(options.backend_tls),
-        "pemFiles": [files for _, files in find_pem_files(options.tls, options.backend_tls)],
+        "pemFiles": [files for _, files in options.find_files()],
     }
 
 
-def _route(route: Route, options: HttpOptions) -> Message:
-    return {
+def _route(name: str, route: Route, options: HttpOptions) -> Message:
+    """Encode a route. `own` has the options in which it differs from the load balancer, under their keys there."""
+    redirects = options.redirect_to_https if route.redirect_to_https is None else route.redirect_to_https
+    own = {
+        "cookieAffinity": route.cookie_affinity,
+        "clientAffinity": route.client_affinity,
+        "balance": route.balance,
+        "connectSeconds": route.connect_timeout,
+        "responseSeconds": route.response_timeout,
+        "idleSeconds": route.idle_timeout,
+    }
+    wire = {
+        "name": name,
         "host": route.host,
         "path": route.path,
+        "when": [_condition(it) for it in route.when],
         "backends": route.backends,
+        "answer": None if route.answer is None else asdict(route.answer),
+        "isGuard": not route.takes_requests,
+        "needsBackends": route.answer is None
+        and (bool(route.backends) or not redirects)
+        and (route.takes_requests or options.route_order != "written"),
         "replacePrefix": route.replace_prefix,
         "sourceRanges": [str(network) for network in route.source_ranges],
-        "redirectToHttps": options.redirect_to_https if route.redirect_to_https is None else route.redirect_to_https,
+        "redirectToHttps": redirects,
+        "requestHeaders": _headers(route.request_headers or Headers()),
+        "responseHeaders": _headers(route.response_headers or Headers()),
+        "healthCheck": None if route.health_check is None else wire_check(route.health_check),
+        "own": {key: value for key, value in own.items() if value is not None},
+    }
+    return wire if route.backend_tls is None else {**wire, "backendTls": _back(route.backend_tls)}
+
+
+def _condition(condition: Condition) -> Message:
+    ((test, texts),) = condition.tests.items()
+    return {
+        "part": condition.of,
+        "test": test,
+        "texts": texts,
+        "field": condition.field_name,
+        "ignores_case": condition.ignore_case,
+        "is_negated": condition.negate,
     }
 
 
 def _headers(headers: Headers) -> Message:
-    return {"set": {name: str(value).strip() for name, value in headers.set.items()}, "remove": headers.remove}
+    replaced, added = ({name: str(value).strip() for name, value in it.items()} for it in (headers.set, headers.add))
+    return {"set": replaced, "remove": headers.remove, "add": added}
 
 
 def _front(tls: FrontTls) -> Message:
     return {
         "certificates": [it.files for it in tls.certificates],
         "clientCaFile": None if tls.client_ca_file is None else str(tls.client_ca_file),
+        "folder": None if tls.certificate_folder is None else str(tls.certificate_folder),
+        "leastVersion": tls.least_version,
+        "ciphers": tls.ciphers,
         "isClientCertificateNeeded": tls.client_certificate == "required",
     }
 

@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip import Provider, hookimpl
-from kubevip_dataplane.options import find_pem_files
+from kubevip import Provider, Severity, hookimpl
 from kubevip_proxy_http._config import HttpConfig, HttpOptions, wire_options
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 
-    from kubevip import Description, Finding, Host, Outlook, ProxyProvider
+    from kubevip import Description, Finding, Host, LoadBalancer, Outlook, Problem, ProxyProvider
     from kubevip.abc import Proxy
 
 
@@ -32,15 +31,39 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
     """Describe the load balancers of this proxy; report routes to unknown backends, and files that cannot be used."""
-    from kubevip_dataplane.description import describe, find_broken_files, find_unknown_backends
+    from kubevip_dataplane.description import describe, find_broken_files, find_files_of_checks, find_unknown_backends
 
     described = describe(config.workers, outlook, uses_paths=True)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
         if isinstance(options := balancer.options.get(balancer.proxy), HttpOptions):
             problems += find_unknown_backends(balancer, "http", (route.backends for route in options.routes))
-            problems += find_broken_files(balancer, "http", find_pem_files(options.tls, options.backend_tls), outlook)
+            problems += find_broken_files(balancer, "http", options.find_files(), outlook)
+            checks = (route.health_check for route in options.routes)
+            problems += find_broken_files(balancer, "http", find_files_of_checks(checks), outlook)
+            problems += _doubt(balancer, options, outlook)
     return evolve(described, problems=tuple(problems))
+
+
+def _doubt(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
+    """Find routes that miss their requests, unknown ciphers, and an access log without a folder."""
+    for index, route in enumerate(options.routes):
+        if why := route.why_misread():  # of a guard or an answer that is an error already
+            yield balancer.places.problem(why, "http", "routes", index, severity=Severity.WARNING)
+    if options.tls is not None and options.tls.ciphers is not None:
+        import ssl
+
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(options.tls.ciphers)
+        except (ssl.SSLError, ValueError):
+            message = "OpenSSL knows none of these ciphers; `openssl ciphers` lists its own"
+            yield balancer.places.problem(message, "http", "tls", "ciphers")
+    try:
+        if options.access_log is not None:
+            options.access_log.file.parent.stat()
+    except OSError as error:
+        message = f"{error.filename} cannot be used ({error.strerror}): make that folder, or mend the path"
+        yield balancer.places.problem(message, "http", "accessLog", "file", severity=outlook.severity_of(error))
 
 
 async def examine_http(config: HttpConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import frozen
 
-from kubevip_dataplane.options import RelayOptions, check_host_pattern, check_workers
+from kubevip import BackendCheck
+from kubevip_dataplane.options import RelayOptions, check_host_pattern, check_workers, find_disagreements, wire_check
 
 if TYPE_CHECKING:
     from kubevip_dataplane.pool import Message
@@ -31,12 +32,19 @@ class Route:
     """Connections of TLS that go to some of the backends only. The backends end TLS; the proxy needs no certificate."""
 
     server_name: str
-    """The name that the client asks for (SNI), or `*.example.org` for all below it."""
+    """The name that the client asks for (SNI), or `*` and the end of names: `*.example.org`, `*build.example.org`."""
     backends: tuple[str, ...]
     """The backends of this load balancer that serve these connections, as `HOST:PORT`."""
+    name: str = ""
+    """The route's name in the status and in metrics; left out: its server name."""
+    health_check: BackendCheck | None = None
+    """The check of these backends; left out: the load balancer's."""
 
     def __attrs_post_init__(self) -> None:
-        check_host_pattern(self.server_name)
+        is_end = self.server_name[:1] == "*" and self.server_name[1:2] != "."
+        check_host_pattern(
+            self.server_name[1:] if is_end and self.server_name[1:2] not in ("", "*") else self.server_name
+        )
         if not self.backends:
             raise ValueError("backends lists nothing: name the backends that serve this name")
 
@@ -58,13 +66,23 @@ class TcpOptions(RelayOptions):
         """Return a problem for each invalid option."""
         names = Counter(route.server_name.lower() for route in self.routes)
         twice = [f"routes: {name} has {count} routes; keep one" for name, count in names.items() if count > 1]
-        return super().find_problems() + twice
+        checks = [(route.backends, route.health_check) for route in self.routes]
+        return super().find_problems() + twice + find_disagreements("healthCheck", checks)
 
 
 def wire_options(options: TcpOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
     return options.wire(workers) | {
         "proxyProtocol": options.proxy_protocol,
-        "routes": [{"serverName": route.server_name, "backends": route.backends} for route in options.routes],
+        "routes": [_route(route) for route in options.routes],
         "sourceRanges": [str(it) for it in options.source_ranges],
+    }
+
+
+def _route(route: Route) -> Message:
+    return {
+        "name": route.name or route.server_name,
+        "serverName": route.server_name,
+        "backends": route.backends,
+        "healthCheck": None if route.health_check is None else wire_check(route.health_check),
     }

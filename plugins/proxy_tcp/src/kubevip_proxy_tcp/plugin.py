@@ -29,17 +29,16 @@ async def open_tcp(config: TcpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
     """Describe the load balancers of this proxy, and report routes to unknown backends."""
-    from kubevip_dataplane.description import describe, find_unknown_backends
+    from kubevip_dataplane.description import describe, find_broken_files, find_files_of_checks, find_unknown_backends
 
     described = describe(config.workers, outlook)
-    unknown = (
-        problem
-        for balancer in outlook.load_balancers
-        for options in balancer.options.values()
-        if isinstance(options, TcpOptions)
-        for problem in find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
-    )
-    return evolve(described, problems=(*described.problems, *unknown))
+    problems = [*described.problems]
+    for balancer in outlook.load_balancers:
+        if isinstance(options := balancer.options.get(balancer.proxy), TcpOptions):
+            problems += find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
+            checks = (route.health_check for route in options.routes)
+            problems += find_broken_files(balancer, "tcp", find_files_of_checks(checks), outlook)
+    return evolve(described, problems=tuple(problems))
 
 
 async def examine_tcp(config: TcpConfig, outlook: Outlook) -> Sequence[Finding]:

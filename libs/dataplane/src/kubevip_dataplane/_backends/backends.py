@@ -12,14 +12,14 @@ start, a backend that came up or was added has a small share at first, which gro
 
 from __future__ import annotations
 
-import socket
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
+from kubevip_dataplane._backends.target import Target
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 #: How long a backend that failed is left out.
 RETRY_SECONDS = 2.0
@@ -29,90 +29,18 @@ FIRST_SHARE = 0.1
 STEPS = 50
 
 
-class Target:
-    """One backend, with its last known health. Compared by identity; `key` identifies the backend."""
-
-    __slots__ = (
-        "accepted",
-        "address",
-        "aliases",
-        "connections",
-        "down_until",
-        "family",
-        "illness",
-        "is_asked",
-        "is_backup",
-        "is_encrypted",
-        "is_silent",
-        "is_unchecked",
-        "key",
-        "name",
-        "path",
-        "reason",
-        "transferred_bytes",
-        "unanswered",
-        "weight",
-    )
-
-    def __init__(
-        self, key: str, host: str, port: int, weight: int = 1, *, name: str = "", is_encrypted: bool = False
-    ) -> None:
-        self.key = key
-        self.address = (host, port)
-        self.name = name or host
-        """The name that the backend's certificate has to bear: the host as it was configured."""
-        self.is_encrypted = is_encrypted
-        self.aliases: Sequence[str] = ()
-        """The configured backends, as "NAME:PORT", whose address this is."""
-        self.path = b""
-        """The path of its URL without the last slash: it goes before the path of each request."""
-        self.connections = 0
-        """The clients that the backend serves now, in this process."""
-        self.accepted = self.transferred_bytes = 0
-        """The connections that it accepted from this process, and their bytes in both directions."""
-        self.is_backup = False
-        """Whether the backend is used only while no other one is up."""
-        self.illness = ""
-        """Why the backend failed its health check; empty: it did not, or there is none. An ill backend gets no
-        clients."""
-        self.is_unchecked = False
-        """Whether its first check or lookup is under way."""
-        self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self.weight = weight
-        self.reason = ""
-        """Why the backend is down; empty: it is up."""
-        self.unanswered = 0
-        """The requests in a row that the backend accepted and left without a response."""
-        self.down_until = 0.0
-        self.is_silent = False
-        self.is_asked = False
-        """Whether a connection is finding out if the backend is back."""
-
-    @classmethod
-    def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
-        """Make a target from its form in a message."""
-        target = cls(
-            str(wire["key"]),
-            str(wire["host"]),
-            int(wire["port"]),
-            int(wire["weight"]),
-            name=str(wire["name"]),
-            is_encrypted=bool(wire["isEncrypted"]),
-        )
-        target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
-        target.path = str(wire.get("path", "")).encode()
-        target.aliases, target.is_unchecked = wire.get("aliases", ()), bool(wire.get("isUnchecked"))
-        return target
-
-    def is_among(self, names: frozenset[str]) -> bool:
-        """Return whether `names` has this backend as "HOST:PORT", by its address or by its configured name."""
-        return self.key in names or not names.isdisjoint(self.aliases)
-
-
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit, or is unchecked.
 BUSY = Target("busy", "", 0)
 #: Counts the bytes of a client while that has no backend.
 NOBODY = Target("nobody", "", 0)
+
+
+class _Share(NamedTuple):
+    """The backends of a route that have passed their checks, by index; `circle`: their turns, if all count alike."""
+
+    main: Sequence[int]
+    backups: Sequence[int]
+    circle: Iterator[Target] | None
 
 
 class Backends:
@@ -134,6 +62,8 @@ class Backends:
         routed: frozenset[str] = frozenset(),
     ) -> None:
         self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
+        self._shares: dict[Callable[[str], bool] | None, _Share] = {}  # by `among`
+        self._drained: list[Target] = []
         self._growing: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
         self._grow_at = 0.0
         self.keys: frozenset[str] = frozenset()
@@ -146,16 +76,28 @@ class Backends:
         self._circle: Iterator[Target] | None = None  # the turns while all are up and of equal weight
         self._all: Sequence[int] = ()
         self._backups: Sequence[int] = ()
+        self._is_even = False
         self._down = 0
         self.changes = 0
         """Grows whenever a backend goes down, comes up or fails for another reason."""
         self.configure(is_least_first=is_least_first, most_each=most_each, slow_seconds=slow_seconds, routed=routed)
         self.replace(targets)
 
-    def configure(self, *, is_least_first: bool, most_each: int, slow_seconds: float, routed: frozenset[str]) -> None:
-        """Choose by these settings from the next `replace` on; see the class."""
+    def configure(
+        self,
+        *,
+        is_least_first: bool,
+        most_each: int,
+        slow_seconds: float,
+        routed: frozenset[str],
+        has_one_backup: bool = False,
+    ) -> None:
+        """Choose by these settings from the next `replace` on; see the class.
+
+        :param has_one_backup: only the first backup that is up steps in.
+        """
         self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
-        self._routed = routed
+        self._routed, self._has_one_backup = routed, has_one_backup
         if not slow_seconds:
             self._growing = {}
 
@@ -170,7 +112,7 @@ class Backends:
         """
         targets = tuple(targets)
         known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._resting)}
-        self._resting = []
+        self._resting, self._drained = [], []
         grew = {self._targets[index]: since for index, since in self._growing.items()}
         self._growing, self._grow_at = {}, 0.0
         kept: list[Target] = []
@@ -181,7 +123,11 @@ class Backends:
             if not target.weight:
                 if old is not None:
                     old.weight, old.reason, old.is_silent, old.is_asked = 0, "", False, False
-                    self._resting.append(old)
+                    old.illness, old.aliases = target.illness, target.aliases or old.aliases
+                if old is not None or target.is_drained:
+                    self._resting.append(old or target)
+                if target.is_drained and not target.illness:
+                    self._drained.append(old or target)
                 continue
             if old is not None:
                 if old in grew:
@@ -207,12 +153,11 @@ class Backends:
         self._turns, self._own = RoundRobin(weights), Rendezvous([target.key for target in kept], weights)
         well = [index for index, target in enumerate(kept) if not target.illness]
         self._backups = [index for index in well if kept[index].is_backup]
-        self._all = [index for index in well if not kept[index].is_backup] or self._backups
+        self._all = [index for index in well if not kept[index].is_backup]
         self._down = sum(1 for target in kept if target.reason)
-        is_even = not self._is_least_first and not self._most_each and len({*weights}) == 1
-        self._circle = (
-            cycle([kept[index] for index in self._all]) if is_even and self._all and not self._unchecked else None
-        )
+        self._is_even = not self._most_each and not self._unchecked and len({*weights}) == 1
+        self._shares.clear()
+        self._circle = None if self._is_least_first else self._share(None).circle
         self._of_routes.clear()
         self.changes += 1
 
@@ -220,7 +165,7 @@ class Backends:
         """Return `among` for a route that names these backends; without names, for the backends that no route names."""
         among = self._of_routes.get(names)
         if among is None:
-            targets = (*self._targets, *self._unchecked)
+            targets = (*self._targets, *self._unchecked, *self._drained)
             if names:
                 keys = {target.key for target in targets if target.is_among(names)}
             else:
@@ -235,34 +180,40 @@ class Backends:
         client: str = "",
         among: Callable[[str], bool] | None = None,
         rather: Callable[[str], bool] | None = None,
+        is_least_first: bool | None = None,
     ) -> Target | None:
         """Return the backend for a connection that has tried `tried`; None when there is none to try; maybe `BUSY`.
 
         :param among: returns whether the backend of a key may be chosen; None: all may.
         :param rather: returns whether the backend of a key is preferred while it is up.
         :param client: connections with the same value get the same backend while that is up; "": all take turns.
+        :param is_least_first: replaces the setting of that name for this choice.
 
         The caller reports the outcome: `answered` or `failed`, or `spared` when it gave up before knowing.
         """
-        is_free = not tried and not self._down and among is None and rather is None
-        if is_free and self._circle is not None and not client and not self._growing:
+        is_free = not tried and not self._down and rather is None
+        takes_turns = is_free and not client and not self._growing
+        if takes_turns and among is None and self._circle is not None and not is_least_first:
             return next(self._circle)
-        if self._unchecked and self._awaits_check(tried, among):
+        share = self._shares.get(among) or self._share(among)
+        is_least_first = self._is_least_first if is_least_first is None else is_least_first
+        if takes_turns and share.circle is not None and not is_least_first:
+            return next(share.circle)
+        if rather is not None and self._drained and (target := self._find_drained(now, tried, among, rather)):
+            return target
+        if self._unchecked and self._awaits_check(share, tried, among):
             return BUSY
         if self._growing and now >= self._grow_at:
             self._grow(now)
-        if is_free and not self._most_each:
-            index = self._next(self._all, client)
-        else:
-            usable = self._usable(now, tried, among)
-            if self._most_each:
-                free = [index for index in usable if self._targets[index].connections < self._most_each]
-                if usable and not free:
-                    return BUSY
-                usable = free
-            if rather is not None:
-                usable = [index for index in usable if rather(self._targets[index].key)] or usable
-            index = self._next(usable, client)
+        usable = share.main if is_free and share.main else self._usable(share, now, tried)
+        if self._most_each:
+            free = [index for index in usable if self._targets[index].connections < self._most_each]
+            if usable and not free:
+                return BUSY
+            usable = free
+        if rather is not None:
+            usable = [index for index in usable if rather(self._targets[index].key)] or usable
+        index = self._next(usable, client, is_least_first)
         if index is None:
             return None
         target = self._targets[index]
@@ -270,32 +221,51 @@ class Backends:
             target.is_asked = True
         return target
 
-    def _awaits_check(self, tried: Collection[Target], among: Callable[[str], bool] | None) -> bool:
+    def _share(self, among: Callable[[str], bool] | None) -> _Share:
+        """Return the backends that `among` allows; the result is kept, so that a route costs only its own backends."""
+        main, backups = (
+            [index for index in some if among is None or among(self._targets[index].key)]
+            for some in (self._all, self._backups)
+        )
+        share = _Share(main, backups, cycle([self._targets[it] for it in main]) if self._is_even and main else None)
+        if among is None or among in self._of_routes.values():  # a caller's own function may be new each time
+            self._shares[among] = share
+        return share
+
+    def _find_drained(
+        self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None, rather: Callable[[str], bool]
+    ) -> Target | None:
+        """Return the drained backend that the client prefers, if that can serve it."""
+        for target in self._drained:
+            is_allowed = rather(target.key) and (among is None or among(target.key))
+            if is_allowed and target not in tried and self._is_usable(target, now):
+                return BUSY if 0 < self._most_each <= target.connections else target
+        return None
+
+    def _awaits_check(self, share: _Share, tried: Collection[Target], among: Callable[[str], bool] | None) -> bool:
         """Return whether an unchecked backend may turn out better than all that have passed: a backup is no match."""
         awaited = [it.is_backup for it in self._unchecked if among is None or among(it.key)]
-        passed = [self._targets[index].is_backup for index in self._open((*self._all, *self._backups), tried, among)]
-        return bool(awaited) and (not passed or min(awaited) < min(passed))
+        if not awaited or self._untried(share.main, tried):
+            return False
+        return not all(awaited) or not self._untried(share.backups, tried)
 
-    def _usable(self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None) -> list[int]:
+    def _usable(self, share: _Share, now: float, tried: Collection[Target]) -> Sequence[int]:
         """Return the backends that are up; else the backups; else the backends that refused."""
-        open_ = self._open(self._all, tried, among)
-        usable = [index for index in open_ if self._is_usable(self._targets[index], now)]
-        if not usable:
-            backups = self._open(self._backups, tried, among)
-            usable = [index for index in backups if self._is_usable(self._targets[index], now)]
-        return usable or [index for index in open_ if not self._targets[index].is_silent]
+        main = self._untried(share.main, tried)
+        if usable := [index for index in main if self._is_usable(self._targets[index], now)]:
+            return usable
+        backups = self._untried(share.backups, tried)
+        if usable := [index for index in backups if self._is_usable(self._targets[index], now)]:
+            return usable[:1] if self._has_one_backup else usable
+        return [index for index in (main if share.main else backups) if not self._targets[index].is_silent]
 
-    def _open(
-        self, indexes: Iterable[int], tried: Collection[Target], among: Callable[[str], bool] | None
-    ) -> list[int]:
-        """Return the backends that were not tried and may be chosen."""
-        left = [index for index in indexes if self._targets[index] not in tried]
-        return left if among is None else [index for index in left if among(self._targets[index].key)]
+    def _untried(self, indexes: Sequence[int], tried: Collection[Target]) -> Sequence[int]:
+        return [index for index in indexes if self._targets[index] not in tried] if tried else indexes
 
-    def _next(self, candidates: Sequence[int], client: str) -> int | None:
+    def _next(self, candidates: Sequence[int], client: str, is_least_first: bool) -> int | None:
         if client:
             return self._own.choose(candidates, client)
-        if self._is_least_first and candidates:
+        if is_least_first and candidates:
             weights = self._turns.weights
             loads = [(self._targets[index].connections + 1) / weights[index] for index in candidates]
             least = min(loads)

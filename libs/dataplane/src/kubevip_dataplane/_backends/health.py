@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip import BackendHealth, ListenerHealth, RequestCounts
+from kubevip import BackendHealth, ListenerHealth, RequestCounts, RouteHealth
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from kubevip import Backend
 
@@ -80,7 +80,10 @@ class HealthTeller:
         traffic: Mapping[str, Traffic] = _NOT_COUNTED,
         requests: Mapping[str, RequestCounts] | None = None,
         is_broken: bool = False,
+        is_unusable: bool = False,
         warning: str = "",
+        routes: Mapping[str, Collection[str]] | None = None,
+        route_requests: Mapping[str, RequestCounts] | None = None,
     ) -> ListenerHealth | None:
         """Report on `backends`; return the report, or None if nothing changed.
 
@@ -91,7 +94,8 @@ class HealthTeller:
         :param requests: the requests that each backend answered, likewise; requests under other keys count for the
             listener alone. None: requests are not counted.
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
-        :param warning: a lesser problem, which is reported while the listener has no other.
+        :param warning: a fault that no client notices yet.
+        :param routes: the backends of each route, by its name; `route_requests` has its requests, if they are counted.
         """
         now = time()
         used = {str(backend) for backend in backends if backend.weight}
@@ -107,10 +111,21 @@ class HealthTeller:
             connections=connections,
             waiting=waiting,
             backends=known,
-            problem=problem or warning,
+            problem=problem,
+            warning=warning,
+            routes=tuple(
+                RouteHealth(
+                    name=name,
+                    backends=len(keys),
+                    backends_up=sum(key in used and key not in down for key in keys),
+                    requests=None if requests is None else (route_requests or {}).get(name, _NO_REQUESTS),
+                )
+                for name, keys in (routes or {}).items()
+            ),
             accepted=accepted,
             connect_errors=connect_errors,
             is_broken=is_broken,
+            is_unusable=is_unusable,
             requests=None if requests is None else add_requests(requests.values()),
         )
         if health == self._reported:
@@ -141,6 +156,8 @@ class HealthTeller:
         )
 
     def _log(self, health: ListenerHealth) -> None:
+        if health.warning and (self._reported is None or self._reported.warning != health.warning):
+            logger.warning("listener %s: %s", self.name, health.warning)
         before = {one.backend: one for one in self._reported.backends} if self._reported is not None else {}
         for one in health.backends:
             was_up = one.backend not in before or before[one.backend].is_up

@@ -1,15 +1,16 @@
-"""The PEM files that listeners name: reads each again when it changes, and keeps its last good content."""
+"""The files that listeners name: reads each again when it changes, and keeps its last good content."""
 
 from __future__ import annotations
 
 import logging
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import CapacityLimiter, Event, move_on_after
 
 from kubevip import in_background
-from kubevip_dataplane.pem import key_of, read_pem
+from kubevip_dataplane.pem import FOLDER, PLAIN, PemError, key_of, list_folder, read_pem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -31,7 +32,7 @@ class _Reading(NamedTuple):
 
 
 class Files:
-    """The content of PEM files, kept fresh while a listener follows them.
+    """The content of files, kept fresh while a listener follows them.
 
     :param inherited: the content that the previous version of kubevip had, for files that are broken now.
     """
@@ -68,6 +69,11 @@ class Files:
         """Return why the first broken one of `wanted` cannot be used; "" if all can."""
         return next((it.problem for files in wanted if (it := self._readings.get(files)) and it.problem), "")
 
+    def find_unusable(self, wanted: Iterable[PemFiles]) -> str:
+        """Return why the first of the files of TLS in `wanted` never was usable; "" if each has a content."""
+        readings = (self._readings.get(files) for files in wanted if files[0] != PLAIN)
+        return next((it.problem for it in readings if it is not None and it.texts is None), "")
+
     async def run(self) -> None:
         """Look at the files until cancelled."""
         limiter = CapacityLimiter(1)
@@ -78,7 +84,7 @@ class Files:
             changed = {files for files, it in self._readings.items() if files not in before or before[files] is not it}
             for files in changed & before.keys():
                 if not self._readings[files].problem:
-                    logger.info("read again file=%s", files[0])
+                    logger.info("read again file=%s", files[-1])
             for some, callback in tuple(self._followers.values()) if changed else ():
                 if not some.isdisjoint(changed):
                     callback()
@@ -91,15 +97,26 @@ class Files:
     def _read(self, files: PemFiles) -> _Reading:
         """Return the known reading itself if the files are as they were. Blocks."""
         known = self._readings.get(files) or _Reading(None, self._inherited.pop(key_of(files), None))
-        stamp = [_stamp(file) for file in files]  # first: a change during the reading is seen at the next look
-        if stamp == known.stamp and not known.problem:
+        stamp = _stamps(files)  # first: a change during the reading is seen at the next look
+        if stamp == known.stamp and not known.problem:  # a failure may be this process's own, and pass
             return known
         try:
             return _Reading(stamp, read_pem(files))
         except OSError as error:
-            kept = "" if known.texts is None else ": its old content stays in use"
-            problem = f"{error.filename or files[0]} cannot be used ({error.strerror}){kept}"
-            return known if problem == known.problem else _Reading(stamp, known.texts, problem)
+            texts = known.texts or (error.usable if isinstance(error, PemError) else None)
+            kept = ": its old content stays in use" if texts else ""
+            problem = f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
+            if problem == known.problem and stamp == known.stamp:
+                return known
+            return _Reading(stamp, texts, problem)
+
+
+def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
+    """Return a value that changes with the content of `files`, and with the right to read them."""
+    within: list[PemFiles] = []
+    with suppress(OSError):
+        within = list_folder(files[1]) if files[0] == FOLDER else []
+    return [_stamp(file) for some in (files, *within) for file in some]
 
 
 def _stamp(file: str) -> tuple[int, ...]:

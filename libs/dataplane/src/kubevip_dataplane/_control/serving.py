@@ -41,6 +41,7 @@ class _Report:
     connect_errors: int = 0
     traffic: Mapping[str, Sequence[int]] = field(factory=dict[str, Sequence[int]])
     requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
+    route_requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
     has_ended: bool = False
     """Whether the worker has ended, which the pool has logged."""
 
@@ -118,6 +119,7 @@ class ServedListener:
                     connect_errors=int(message["connectErrors"]),
                     traffic=message.get("traffic", {}),
                     requests={key: read_requests(*counts) for key, counts in message.get("requests", {}).items()},
+                    route_requests={key: read_requests(*counts) for key, counts in message.get("routes", {}).items()},
                 )
                 self._report()
             case other:
@@ -162,7 +164,7 @@ class ServedListener:
         backends: Message = {"drain": self._listener.drain_seconds, "backends": watch.wire_backends()}
         for index in self._open_in:
             self._pool.workers[index].send({**order, "id": self.name, **backends})
-        if not watch.unchecked():  # until then the old workers know more
+        if not watch.has_unchecked():  # until then the old workers know more
             self._pool.predecessors.send_backends(self._listener, backends)
         self._report()
 
@@ -173,8 +175,9 @@ class ServedListener:
         if self._is_leaving:
             return
         setup, reports = self._setup, self._reports.values()
-        backends = setup.watch.backends
+        backends = setup.watch.backends()
         down = {key: reason for report in reports for key, reason in report.down.items()} | setup.watch.down()
+        outage = setup.find_outage()
         problems = (report.problem for report in reports if report.problem)
         inherited = self._pool.predecessors.reports(self._listener)
         self._health.name, self._health.needs_backends = self._listener.name, setup.options.get("needsBackends", True)
@@ -183,10 +186,13 @@ class ServedListener:
             down,
             connections=sum(report.connections for report in reports) + sum(it.connections for it in inherited),
             waiting=sum(report.waiting for report in reports),
-            problem=self._pool.failure or next(problems, setup.watch.problem),
+            problem=self._pool.failure or next(problems, setup.watch.find_problem() or outage),
             warning=setup.find_warning(),
             is_broken=bool(self._pool.failure),
-            requests=self._requests() if "latencyBounds" in setup.options else None,
+            is_unusable=bool(outage),
+            requests=_sum_up([it.requests for it in reports]) if "latencyBounds" in setup.options else None,
+            routes=dict(setup.watch.backends_of_routes()),
+            route_requests=_sum_up([it.route_requests for it in reports]),
             accepted=sum(report.accepted for report in reports),
             connect_errors=sum(report.connect_errors for report in reports),
             traffic=add_traffic(backends, [it.traffic for it in reports] + [it.traffic for it in inherited]),
@@ -196,14 +202,6 @@ class ServedListener:
                 self._pool.troubles.forget(self._logged_as)
                 self._logged_as = title
             self._pool.troubles.follow(title, health.problem)
-
-    def _requests(self) -> dict[str, RequestCounts]:
-        """Return the sums of the workers' request counts, by backend."""
-        counted = [report.requests for report in self._reports.values()]
-        if len(counted) == 1:
-            return dict(counted[0])
-        keys = {key for one in counted for key in one}
-        return {key: add_requests(one[key] for one in counted if key in one) for key in keys}
 
     # Opening and closing
 
@@ -272,6 +270,14 @@ class ServedListener:
         self._open_in.discard(index)
         if self._is_leaving and not self._open_in:
             self._all_closed.set()
+
+
+def _sum_up(counted: Sequence[Mapping[str, RequestCounts]]) -> Mapping[str, RequestCounts]:
+    """Return the sums of the workers' request counts, by backend or route."""
+    if len(counted) == 1:
+        return counted[0]
+    keys = {key for one in counted for key in one}
+    return {key: add_requests(one[key] for one in counted if key in one) for key in keys}
 
 
 @asynccontextmanager

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from attrs import evolve
 
-from kubevip_dataplane._control.watching import BackendWatch
+from kubevip_dataplane._control.route_watches import RouteWatches
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -45,14 +45,14 @@ class Setup:
         """The listener in force, and its options with the content of their files."""
         self.is_ready = False
         """Whether the first files are read, so that a worker can serve the listener."""
-        self.watch = BackendWatch(pool, listener.backends, listener.health_check, self._on_backends, options=options)
+        self.watch = RouteWatches(pool, self._on_backends)
         self.user: SetupUser | None = None
         self.on_unused_change: Callable[[], None] = lambda: None
         """Called for a change while there is no user."""
 
     def enter(self) -> None:
         """Begin to read the files, to look up the names, and to check the backends."""
-        self.watch.enter()
+        self.watch.configure(self.listener, self.options)
         self._apply_wanted()
 
     def leave(self) -> None:
@@ -75,9 +75,14 @@ class Setup:
             self._wanted = evolve(listener, backends=tuple(backends)), options
             self._apply_wanted()
 
+    def find_outage(self) -> str:
+        """Return why this node turns the clients away, as far as it knows that while it only stands by."""
+        return self._pool.files.find_unusable(_files_of(self.options)) or self.watch.find_outage()
+
     def find_warning(self) -> str:
         """Return a fault that turns no client away yet: a broken file, or a name that is gone."""
-        return self._pool.files.find_problem(_files_of(self.options)) or self.watch.find_warning()
+        files, named = self._pool.files, _files_of(self.options)
+        return "" if files.find_unusable(named) else files.find_problem(named) or self.watch.find_warning()
 
     def _apply_wanted(self) -> None:
         (listener, options), files = self._wanted, self._pool.files
@@ -85,13 +90,10 @@ class Setup:
         files.follow(self, needed, self._apply_wanted)
         if not files.has_read(needed):
             return
-        check = listener.health_check
-        options = options | {"pem": files.contents(needed), "closeConnections": bool(check and check.close_connections)}
-        is_edited, has_other_backends = options != self.options, listener.backends != self.listener.backends
+        options = options | {"pem": files.contents(needed)}
+        is_edited = options != self.options
         self.listener, self.options, self.is_ready = listener, options, True
-        self.watch.set_check(check, options)
-        if has_other_backends:
-            self.watch.set_backends(listener.backends)
+        self.watch.configure(listener, options)
         if self.user is not None and is_edited:
             self.user.send_options()
         else:

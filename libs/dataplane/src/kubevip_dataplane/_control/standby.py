@@ -100,8 +100,11 @@ class StandbyListener:
 
     def report_failure(self) -> None:
         """Report, while not listening, why this node would serve badly: workers that keep ending, a broken file."""
-        failure = self._pool.failure
-        health = ListenerHealth(problem=failure or self._setup.find_warning(), is_broken=bool(failure))
+        failure, outage = self._pool.failure, self._setup.find_outage()
+        warning = self._setup.find_warning()
+        health = ListenerHealth(
+            problem=failure or outage, warning=warning, is_broken=bool(failure), is_unusable=bool(outage)
+        )
         if self._served is None and health != self._reported:
             self._reported = health
             self._report(health)

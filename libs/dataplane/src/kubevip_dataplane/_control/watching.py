@@ -11,7 +11,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._control.names import BEING_LOOKED_UP, is_literal
-from kubevip_dataplane.options import path_of
+from kubevip_dataplane.options import path_of, wire_check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
 
 #: The settings that say when a backend is asked. A backend that passed before they changed has still passed.
-_SCHEDULE = ("intervalSeconds", "timeoutSeconds", "rise", "fall")
+_SCHEDULE = ("intervalSeconds", "timeoutSeconds", "rise", "fall", "closeConnections")
 
 
 class BackendWatch:
@@ -33,7 +33,6 @@ class BackendWatch:
 
     :param check: None: no backend is checked, and only backends with unknown names are down.
     :param changed: called when `backends`, `down`, `unchecked` or a problem changes by itself.
-    :param options: the listener's options for its workers, if it has any.
     """
 
     def __init__(
@@ -42,19 +41,19 @@ class BackendWatch:
         backends: Sequence[Backend],
         check: BackendCheck | None,
         changed: Callable[[], None],
-        *,
-        options: Message | None = None,
     ) -> None:
         self.name = pool.new_name()
         self._pool, self._changed = pool, changed
         self._written, self._resolved = tuple(backends), pool.names.resolve(backends)
-        self._check = _wire_check(check, options)
+        self._check = None if check is None else wire_check(check)
         self._question = _question_of(self._check)
         self._running: Message | None = None  # the check that the worker has, with the content of its files
         self._ill: dict[str, str] = {}
         self._answered: set[str] = set()  # the backends that have answered this question, well or badly
         self._checked: set[str] = set()  # the backends that are to be checked
         self._is_entered = False
+        self.uses_drained = False
+        """Whether backends of weight 0 still get some clients, and so are checked, from the next `set_backends` on."""
         self.problem = ""
         """Why no backend can be checked; "" if the checks run."""
 
@@ -80,12 +79,16 @@ class BackendWatch:
             self._pool.names.follow(self, backends, self.names_changed)
         self._resolve()
 
-    def set_check(self, check: BackendCheck | None, options: Message | None = None) -> None:
+    def set_check(self, check: BackendCheck | None) -> None:
         """Run `check` from now on. If it asks something else, the backends that passed are unchecked until they answer.
 
         Backends that are down stay down until they pass.
         """
-        if (wire := _wire_check(check, options)) == self._check:
+        self.set_wired_check(None if check is None else wire_check(check))
+
+    def set_wired_check(self, wire: Message | None) -> None:
+        """Do as `set_check`, for a check that is encoded already."""
+        if wire == self._check:
             return
         self._stop_checks()
         self._check, asked, self._question = wire, self._question, _question_of(wire)
@@ -99,6 +102,15 @@ class BackendWatch:
     def backends(self) -> Sequence[Backend]:
         """The backends, one for each address; a name whose addresses are unknown stands for itself."""
         return self._resolved.backends
+
+    @property
+    def written(self) -> Sequence[Backend]:
+        """The backends as they are configured."""
+        return self._written
+
+    def aliases_of(self, backend: Backend) -> Sequence[str]:
+        """Return the configured backends, as "HOST:PORT", that one of `backends` stands for."""
+        return [*self._resolved.aliases.get(str(backend), ()), *(() if backend.host else (str(backend),))]
 
     def address(self, backend: Backend) -> str | None:
         """Return the address of one of `backends`, if it is known."""
@@ -120,6 +132,12 @@ class BackendWatch:
         """
         return any(it.address == backend.host and it.port == backend.port for it in self._written)
 
+    def is_dark(self) -> bool:
+        """Return whether there is a check, and each backend that may get clients has failed it or has no address."""
+        down, unchecked = self.down(), self.unchecked()
+        keys = (str(it) for it in self.backends if it.weight)
+        return self._check is not None and all(key in down and key not in unchecked for key in keys)
+
     def find_warning(self) -> str:
         """Return a fault that takes no backend out at once: a name that is gone, or a broken file of the check."""
         return self._pool.files.find_problem(self._files()) or self._pool.names.find_problem(self._written)
@@ -133,6 +151,8 @@ class BackendWatch:
                 wire |= {"weight": 0, "isUnchecked": True}
             elif wire["key"] in unknown:
                 wire["weight"] = 0
+            elif not wire["weight"] and self.uses_drained and wire["key"] not in unchecked:
+                wire["isDrained"] = True
         return wired
 
     # Calls from the pool
@@ -180,7 +200,7 @@ class BackendWatch:
     def _track(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
         before, unknown = self._checked, self._resolved.unknown
-        used = () if self._check is None else (str(it) for it in self.backends if it.weight)
+        used = () if self._check is None else (str(it) for it in self.backends if it.weight or self.uses_drained)
         self._checked = {key for key in used if key not in unknown}
         self._answered &= self._checked
         self._ill = {key: reason for key, reason in self._ill.items() if key in self._checked}
@@ -226,7 +246,7 @@ class BackendWatch:
 
     def _wire_checked(self) -> list[Message]:
         checked = (self._wire(backend) for backend in self.backends if str(backend) in self._checked)
-        return [wire | {"isUnchecked": wire["key"] not in self._answered} for wire in checked]
+        return [wire | {"weight": 1, "isUnchecked": wire["key"] not in self._answered} for wire in checked]
 
     def _wire(self, backend: Backend) -> Message:
         key = str(backend)
@@ -239,31 +259,15 @@ class BackendWatch:
             "aliases": self._resolved.aliases.get(key, ()),
             "path": path_of(backend),
             "isBackup": backend.is_backup,
+            "closesWhenDown": self._check is not None and self._check["closeConnections"],
             "illness": self._ill.get(key, ""),
             "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
         }
 
 
-def wire_check(check: BackendCheck) -> Message:
-    """Encode `check` for a worker."""
-    return {
-        "type": check.type,
-        "port": check.port,
-        "host": check.host,
-        "path": check.path,
-        "sendHex": check.sent_bytes.hex(),
-        "expectHex": check.expected_bytes.hex(),
-        "status": check.status,
-        "caFile": None if check.ca_file is None else str(check.ca_file),
-        "intervalSeconds": check.interval,
-        "timeoutSeconds": check.timeout,
-        "rise": check.rise,
-        "fall": check.fall,
-    }
-
-
-def _wire_check(check: BackendCheck | None, options: Message | None) -> Message | None:
-    return None if check is None else wire_check(check) | {key: (options or {}).get(key) for key in _SHARED_WITH_CHECKS}
+def like_traffic(check: Message | None, options: Message) -> Message | None:
+    """Add to an encoded check the options by which it reaches a backend as the clients' traffic does."""
+    return None if check is None else check | {key: options.get(key) for key in _SHARED_WITH_CHECKS}
 
 
 def _question_of(check: Message | None) -> str:

@@ -13,15 +13,15 @@ if TYPE_CHECKING:
 
 
 class ServerNames:
-    """The routes of a load balancer: a name itself counts first, then the longest `*.domain` that it is below."""
+    """The routes of a load balancer: a name itself counts first, then the longest `*end` that it ends with."""
 
     def __init__(self, routes: Iterable[Message]) -> None:
         self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
+        self._end_sizes = sorted({len(it) - 1 for it in self._backends if it.startswith("*")}, reverse=True)
 
     def find_backends(self, name: str) -> frozenset[str]:
         """Return the backends of the route for `name`; empty when no route has it."""
-        labels = name[-253:].split(".")  # no name is longer (RFC 1035 2.3.4)
-        patterns = (name, *("*." + ".".join(labels[start:]) for start in range(1, len(labels))))
+        patterns = (name, *("*" + name[-size:] for size in self._end_sizes))
         return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
 
 

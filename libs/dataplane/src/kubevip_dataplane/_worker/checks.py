@@ -13,7 +13,7 @@ from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from kubevip_dataplane._backends.backends import Target
+    from kubevip_dataplane._backends.target import Target
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.loop import Loop
 

@@ -22,7 +22,7 @@ from kubevip_dataplane._worker.sockets import acceptor, count_waiting, new_socke
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from kubevip_dataplane._backends.backends import Target
+    from kubevip_dataplane._backends.target import Target
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.admission.proxy_protocol import Origin
     from kubevip_dataplane._worker.admission.queue import Seeker
@@ -110,6 +110,7 @@ class BalancedListener(Generic[SettingsT]):
             most_each=0 if limit is None else int(limit["connections"]),
             slow_seconds=settings.slow_start_seconds,
             routed=settings.routed,
+            has_one_backup=settings.has_one_backup,
         )
         if self._queue is not None:
             self._queue.set_limits(limit or _FIRST_CHECK_QUEUE)
@@ -360,7 +361,7 @@ class BalancedListener(Generic[SettingsT]):
             self._leaving[key] = now + drain_seconds
         if self._leaving:
             self._loop.call_at(now + drain_seconds, self._reset_removed)
-        if self.options.closes_when_down and (ill := {target.key for target in targets if target.illness}):
+        if ill := {it.key for it in targets if it.illness and (it.closes_when_down or self.options.closes_when_down)}:
             self._reset_connections_to(ill)
         if self._queue is not None:
             self._queue.wake()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from ssl import SSLContext
 
-    from kubevip_dataplane._backends.backends import Target
+    from kubevip_dataplane._backends.target import Target
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket, Stream
@@ -25,9 +25,10 @@ MOST_ANSWER_BYTES = 64 << 10
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
 _WATCH = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
-_status_line = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])[ \r]").match
-_is_chunked = re.compile(rb"(?i)\r\ntransfer-encoding:[ \t]*chunked").search
-_chunk_line = re.compile(rb"([0-9A-Fa-f]{1,8})(?:[ \t;][^\n]*|\r)\n").match
+_status_line = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])[ \r\n]").match
+_is_chunked = re.compile(rb"(?i)\ntransfer-encoding:[ \t]*chunked").search
+_chunk_line = re.compile(rb"([0-9A-Fa-f]{1,8})(?:[ \t;][^\n]*|\r)?\n").match
+_end_of_head = re.compile(rb"\n\r?\n")  # a recipient may take a bare LF for the end of a line (RFC 9112 2.2)
 
 
 class Expectation(NamedTuple):
@@ -36,6 +37,8 @@ class Expectation(NamedTuple):
     is_http: bool
     status: int | None
     text: bytes
+    highest_status: int | None = None
+    """With it, `status` is the lowest of a range."""
 
     @property
     def needs_answer(self) -> bool:
@@ -48,11 +51,13 @@ class Expectation(NamedTuple):
             return "it ended the connection without an answer" if is_complete else None
         if self.is_http:
             while (line := _status_line(answer)) is not None and line[1] < b"200":  # interim, RFC 9110 15.2
-                answer = answer.partition(b"\r\n\r\n")[2]
+                answer = _split(answer)[1]
             if line is None:
                 return "it does not answer in HTTP/1.1" if is_complete or b"\n" in answer else None
             status = int(line[1])
-            if not (status < 400 if self.status is None else status == self.status):
+            if not (
+                status < 400 if self.status is None else self.status <= status <= (self.highest_status or self.status)
+            ):
                 return f"it answered {status}"
             answer = _body_of(answer) if self.text else b""
         if self.text in answer:
@@ -60,16 +65,23 @@ class Expectation(NamedTuple):
         return f"its answer lacks {repr(self.text[:80])[1:]}" if is_complete else None
 
 
+def _split(response: bytes) -> tuple[bytes, bytes]:
+    """Return the head of a response, and the bytes behind it."""
+    head, *rest = _end_of_head.split(response, 1)
+    return head, b"".join(rest)
+
+
 def _body_of(response: bytes) -> bytes:
     """Return as much of the body as `response` has, without the framing of chunks."""
-    head, _, body = response.partition(b"\r\n\r\n")
+    head, body = _split(response)
     if not _is_chunked(head):
         return body
     pieces: list[bytes] = []
     start = 0
     while (line := _chunk_line(body, start)) is not None and (size := int(line[1], 16)):
         pieces.append(body[line.end() : line.end() + size])
-        start = line.end() + size + 2
+        start = line.end() + size
+        start += 2 if body.startswith(b"\r", start) else 1
     return b"".join(pieces)
 
 
@@ -86,7 +98,9 @@ class ProbeSettings:
         self._context: SSLContext | None = None
         self.certificate: tuple[str, str] | None = self._backend_tls.get("certificate")
         """The files of the client certificate and of its key."""
-        self.expectation = Expectation(self._is_http, wire.get("status"), bytes.fromhex(wire.get("expectHex", "")))
+        self.expectation = Expectation(
+            self._is_http, wire.get("status"), bytes.fromhex(wire.get("expectHex", "")), wire.get("highestStatus")
+        )
         self.timeout_seconds = float(wire["timeoutSeconds"])
         self.is_dialogue = self._is_http or bool(self._send or self.expectation.text)
         """Whether the backend has to do more than to accept or encrypt a connection."""

@@ -8,7 +8,7 @@ from kubevip_dataplane._worker.admission.queue import Seeker
 from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 
 if TYPE_CHECKING:
-    from kubevip_dataplane._backends.backends import Target
+    from kubevip_dataplane._backends.target import Target
     from kubevip_dataplane._messages import Message
 
 _NO_BACKENDS = frozenset[str]()
@@ -23,6 +23,7 @@ class Settings:
         "connect_seconds",
         "greeted_by",
         "has_affinity",
+        "has_one_backup",
         "idle_seconds",
         "is_least_first",
         "keepalive_seconds",
@@ -46,6 +47,7 @@ class Settings:
         self.greeted_by = SourceRanges(wire["proxyProtocolFrom"])
         """The networks of proxies whose connections begin with a PROXY header."""
         self.is_least_first = wire["balance"] == "leastConnections"
+        self.has_one_backup = wire.get("backups") == "first"
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
         self.closes_when_down = bool(wire.get("closeConnections"))
         """Whether the connections to a backend are reset when it fails its health check."""

@@ -7,7 +7,7 @@ import socket
 from collections import deque
 from typing import TYPE_CHECKING, Protocol, cast
 
-from kubevip_dataplane._backends.backends import Target
+from kubevip_dataplane._backends.target import Target
 from kubevip_dataplane._messages import Decoder, encode
 from kubevip_dataplane._worker.checks import Checker, Pace
 

@@ -134,10 +134,11 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
     if check.type in ("tcp", "tls"):
         sent = {"send": {"text": check.sent_bytes.hex()}} if check.sent_bytes else {}
         return {**common, "tcp_health_check": {**sent, "receive": expected}}
-    first, end = (200, 400) if check.status is None else (check.status, check.status + 1)
+    first, last = check.statuses
     request = {
         "path": check.path,
-        "expected_statuses": [{"start": first, "end": end}],
+        "method": check.method,
+        "expected_statuses": [{"start": first, "end": last + 1}],
         "retriable_statuses": [{"start": 100, "end": 600}],  # else one bad status counts for all of `fall`
         "receive": expected,
         "response_buffer_size": _ANSWER_BYTES,

@@ -130,6 +130,8 @@ def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Res
             for one in tls.certificates
         ],
     }
+    if tls.least_version == "1.3":
+        common["tls_params"] = {"tls_minimum_protocol_version": "TLSv1_3"}
     if tls.client_ca_file is not None:
         common["validation_context"] = {"trusted_ca": inline(files[tls.client_ca_file])}
     return typed(

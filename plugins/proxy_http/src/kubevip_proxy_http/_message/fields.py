@@ -57,6 +57,7 @@ class Fields:
         "host",
         "is_chunked",
         "length",
+        "lines",
         "signs_in",
         "takes_trailers",
         "text",
@@ -66,6 +67,8 @@ class Fields:
     def __init__(self) -> None:
         self.text = b""
         """The field lines that go on, each with the CRLF before it."""
+        self.lines = b""
+        """The field lines as they came."""
         self.length: int | None = None
         """The `Content-Length`."""
         self.is_chunked = False
@@ -93,6 +96,7 @@ def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
     if lines.count(b"\r\n") > most_fields:
         raise Refused(431, f"more than {most_fields} header fields")
     fields = Fields()
+    fields.lines = lines
     cuts: list[tuple[int, int]] = []
     options: list[bytes] = []
     upgrade = te = b""
@@ -194,18 +198,25 @@ def _fault(lines: bytes) -> str:
 
 
 class FieldEdits:
-    """Replaces the fields of `values`, and leaves out those of `removed`.
+    """Replaces the fields of `values`, leaves out those of `removed`, and adds those of `added`; `then` follows.
 
     Case does not count in a name, and "_" counts as "-": CGI and WSGI read both spellings as one field.
     """
 
-    __slots__ = ("_added", "_old")
+    __slots__ = ("_added", "_old", "_then")
 
-    def __init__(self, values: Mapping[str, str], removed: Iterable[str]) -> None:
+    def __init__(
+        self,
+        values: Mapping[str, str],
+        removed: Iterable[str],
+        added: Mapping[str, str] | None = None,
+        then: FieldEdits | None = None,
+    ) -> None:
         names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed))
-        self._old = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode())
-        self._added = "".join(f"\r\n{name}: {value}" for name, value in values.items()).encode()
+        self._old, self._then = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode()), then
+        self._added = "".join(f"\r\n{name}: {it}" for name, it in (*values.items(), *(added or {}).items())).encode()
 
     def apply(self, lines: bytes) -> bytes:
         """Return the edited field lines; each line has the CRLF before it."""
-        return self._old.sub(b"", lines) + self._added
+        lines = self._old.sub(b"", lines) + self._added
+        return lines if self._then is None else self._then.apply(lines)

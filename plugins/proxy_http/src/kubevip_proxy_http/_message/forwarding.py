@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -22,19 +23,10 @@ _HOP = (
 )
 
 
+#: Python 3.11 has an older phrase for 414.
 _PHRASES = {
-    301: "Moved Permanently",
-    308: "Permanent Redirect",
-    400: "Bad Request",
-    403: "Forbidden",
-    408: "Request Timeout",
+    **{it.value: it.phrase for it in HTTPStatus},
     414: "URI Too Long",
-    431: "Request Header Fields Too Large",
-    501: "Not Implemented",
-    502: "Bad Gateway",
-    503: "Service Unavailable",
-    504: "Gateway Timeout",
-    505: "HTTP Version Not Supported",
 }
 
 
@@ -52,12 +44,12 @@ class Forwarding:
 
     __slots__ = (
         "_address",
-        "_edits",
         "_has_ids",
         "_is_trusted",
         "_passed",
         "_scheme",
         "_trusts",
+        "edits",
         "fields",
         "host",
         "request_id",
@@ -86,9 +78,16 @@ class Forwarding:
 
     def configure(self, trusts: Callable[[str], bool] | None, has_ids: bool, edits: FieldEdits | None) -> None:
         """Forward the next request by these settings; see the class."""
-        self._trusts, self._has_ids, self._edits = trusts, has_ids, edits
+        self._trusts, self._has_ids, self.edits = trusts, has_ids, edits
         self._is_trusted = trusts is not None and trusts(self._address)
         self.fields = None  # so `set_fields` is called again
+
+    def use_edits(self, edits: FieldEdits | None) -> None:
+        """Apply other edits, from the current request on: those of its route."""
+        assert self.fields is not None
+        request_id, self.edits = self.request_id, edits
+        self.set_fields(self.fields, self.host)
+        self.request_id = request_id
 
     def set_fields(self, fields: Fields, host: bytes) -> None:
         """Prepare to pass on requests that have `fields` and are for `host`."""
@@ -105,8 +104,8 @@ class Forwarding:
                 lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
         else:
             lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
-        if self._edits is not None:
-            lines = self._edits.apply(lines)
+        if self.edits is not None:
+            lines = self.edits.apply(lines)
         if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
         self._passed = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
@@ -208,11 +207,16 @@ def head_of(
     return line + text + extra + b"\r\n\r\n"
 
 
-def answer(refusal: Refused, edits: FieldEdits | None, *, is_last: bool) -> tuple[bytes, bytes]:
-    """Return the head and the body of the response for `refusal`; `is_last`: the connection ends with it."""
-    status = f"{refusal.status} {_PHRASES[refusal.status]}".encode()
-    body = b"%b: %b\n" % (status, refusal.reason.encode())
-    lines = b"\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: %d" % len(body)
+def answer(
+    refusal: Refused, edits: FieldEdits | None, *, is_last: bool, page: tuple[bytes, bytes] | None = None
+) -> tuple[bytes, bytes]:
+    """Return the head and the body of the response for `refusal`; `is_last`: the connection ends with it.
+
+    :param page: the type and the body for that status, unless `refusal` has its own.
+    """
+    status = f"{refusal.status} {_PHRASES.get(refusal.status, '')}".encode()
+    kind, body = refusal.page or page or (b"text/plain; charset=utf-8", b"%b: %b\n" % (status, refusal.reason.encode()))
+    lines = b"" if refusal.status in (204, 304) else b"\r\nContent-Type: %b\r\nContent-Length: %d" % (kind, len(body))
     lines += b"\r\nLocation: " + refusal.location if refusal.location else b"\r\nCache-Control: no-store"
     if edits is not None:
         lines = edits.apply(lines)

@@ -22,8 +22,11 @@ class Refused(Exception):
     """A message that is not passed on: the status for the client, and the reason for people.
 
     :param location: where the client has to ask instead, if the status is a redirection.
+    :param page: the type and the body of the answer; None: they are made of the status and the reason.
     """
 
-    def __init__(self, status: int, reason: str, location: bytes = b"") -> None:
+    def __init__(
+        self, status: int, reason: str, location: bytes = b"", page: tuple[bytes, bytes] | None = None
+    ) -> None:
         super().__init__(reason)
-        self.status, self.reason, self.location = status, reason, location
+        self.status, self.reason, self.location, self.page = status, reason, location, page

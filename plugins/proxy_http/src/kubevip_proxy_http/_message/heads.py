@@ -38,7 +38,7 @@ class Request:
 class Response:
     """The head of a response; `line` is its first line."""
 
-    __slots__ = ("fields", "is_1_0", "is_last", "line", "passed_on", "size", "status")
+    __slots__ = ("fields", "is_1_0", "is_last", "line", "passed_by", "passed_on", "size", "status")
 
     def __init__(self, status: int, line: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
         self.status, self.line, self.fields, self.size, self.is_1_0 = status, line, fields, size, is_1_0
@@ -46,6 +46,8 @@ class Response:
         """Whether the backend wants no other request on this connection."""
         self.passed_on = b""
         """The head as most clients get it, cached for the next equal response; empty: not made yet."""
+        self.passed_by: object = None
+        """The settings by which `passed_on` was made."""
 
 
 class RequestReader:

@@ -1,29 +1,57 @@
-"""Decides where a request goes, by its host and path: to some of the backends, to HTTPS, or nowhere."""
+"""Decides where a request goes: to some of the backends, to HTTPS, to an answer of the proxy's own, or nowhere.
+
+One route takes a request, but every route that fits it guards it. A request is tested only against the routes of its
+host that its path can fit, so a hundred routes cost little more than one.
+"""
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
-from urllib.parse import quote, unquote_to_bytes
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_proxy_http._message.grammar import Refused
+from kubevip_proxy_http._message.paths import (
+    encode_path,
+    has_other_spellings,
+    is_below,
+    normalize_escapes,
+    read_loosely,
+    remove_dot_segments,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
+    from kubevip_proxy_http._message.conditions import Condition
     from kubevip_proxy_http._message.forwarding import Forwarding
     from kubevip_proxy_http._message.heads import Request
 
 _HTTPS_PORT = 443
 
+#: The hosts whose routes are remembered; clients can make up any number.
+MOST_HOSTS = 4096
 
-#: Matches a path that has another spelling, or that some servers read as another path.
-has_other_spellings = re.compile(rb"[%;\\]|/[./]").search
+_location = re.compile(rb"(?i)(\r\nLocation:[ \t]*)(?:(https?://)([^/?#\r]*))?(/(?!/)[^?#\r]*)").sub
 
-_escapes = re.compile(rb"%[0-9A-Fa-f]{2}").sub
-_is_unreserved = re.compile(rb"[0-9A-Za-z._~-]").fullmatch  # RFC 3986 2.3
-_parameters = re.compile(rb";[^/]*").sub
-_separators = re.compile(rb"[/\\]+").sub
+
+class Answer(NamedTuple):
+    """The proxy's own answer; see `kubevip_proxy_http._route_config.Answer`."""
+
+    status: int
+    text: str = ""
+    content_type: str = "text/plain"
+    location: str | None = None
+    keep_path: bool = False
+    scheme: str | None = None
+
+    def for_request(self, host: bytes, target: bytes) -> Refused:
+        """Return the answer to a request for `host` and `target`."""
+        location, target = (self.location or "").encode(), b"/" if target == b"*" else target
+        if self.scheme is not None:
+            location = b"%b://%b%b" % (self.scheme.encode(), host, target)
+        elif self.keep_path:  # "//" at the beginning would let the client choose the host
+            location = location.rstrip(b"/") + b"/" + target.lstrip(b"/\\")
+        return Refused(self.status, "", location, (self.content_type.encode(), self.text.encode(errors="replace")))
 
 
 class Route:
@@ -33,9 +61,24 @@ class Route:
     :param prefix: takes the place of `path` in the request that the backend gets; None: the path stays.
     :param admits: returns whether a client's address may send these requests; None: all may.
     :param redirects: whether requests that did not come by HTTPS are redirected to it.
+    :param is_guard: the route takes no request, and only `admits` counts.
     """
 
-    __slots__ = ("admits", "backends", "host", "loose_path", "path", "prefix", "redirects")
+    __slots__ = (
+        "_of_host",
+        "_of_others",
+        "_of_path",
+        "admits",
+        "anchors",
+        "answer",
+        "backends",
+        "host",
+        "is_guard",
+        "loose_path",
+        "path",
+        "prefix",
+        "redirects",
+    )
 
     def __init__(
         self,
@@ -46,22 +89,78 @@ class Route:
         prefix: str | None = None,
         admits: Callable[[str], bool] | None = None,
         redirects: bool = False,
+        conditions: Sequence[Condition] = (),
+        answer: Answer | None = None,
+        is_guard: bool = False,
     ) -> None:
-        self.host, self.path = host.lower().removesuffix(".").encode(), normalize_escapes(_encode(path))
+        self.host, self.path = host.lower().removesuffix(".").encode(), normalize_escapes(encode_path(path.rstrip("/")))
         self.loose_path = read_loosely(self.path)
-        self.prefix = None if prefix is None else _encode(prefix)
+        self.prefix = None if prefix is None else encode_path(prefix.rstrip("/"))
         self.backends, self.admits, self.redirects = frozenset(backends), admits, redirects
+        self.answer, self.is_guard = answer, is_guard
+        self._of_host = [it for it in conditions if it.part == "host"]
+        self._of_path = [it for it in conditions if it.part == "path"]
+        self._of_others = [it for it in conditions if it.part not in ("host", "path")]
+        anchors = next((it.anchors for it in self._of_path if it.anchors), [self.path])
+        self.anchors = tuple(it.lower() for it in anchors)
+        """Each path that fits begins, in lower case, with one of these."""
 
-    def fits_host(self, name: bytes) -> bool:
-        """Return whether the route is for the host `name`, in lower case and without a port."""
-        return name.endswith(self.host[1:]) if self.host[:2] == b"*." else self.host in (b"", name)
+    def fits_host(self, host: bytes, name: bytes) -> bool:
+        """Return whether the route is for a `Host`; `name` is that in lower case and without a port."""
+        is_named = name.endswith(self.host[1:]) if self.host[:2] == b"*." else self.host in (b"", name)
+        return is_named and all(it.holds_for(host) for it in self._of_host)
+
+    def fits(self, path: bytes, request: Request, source: str, is_loose: bool = False) -> bool:
+        """Return whether a request for its host fits; `is_loose`: its `path` is spelt as lenient servers read it."""
+        if (top := self.loose_path if is_loose else self.path) and not is_below(path, top):
+            return False
+        for condition in self._of_path:
+            if not condition.holds_for(path, is_loose=is_loose):
+                return False
+        return not self._of_others or all(it.holds(request, source) for it in self._of_others)
 
     def rewrite(self, path: bytes) -> bytes:
         """Return `path`, which takes this route, with the prefix in place of the route's own path."""
-        if self.prefix is None:
+        if self.prefix is None or path == b"*":
             return path
         depth = self.path.count(b"/")
         return b"/".join((self.prefix, *path.split(b"/", depth + 1)[depth + 1 :])) or b"/"
+
+    def restore_location(self, head: bytes, host: bytes, backend_path: bytes) -> bytes:
+        """Change the prefix back in the `Location` of a response's head, if that points to `host`.
+
+        :param backend_path: the path of the backend's URL, which has gone before the prefix.
+        """
+        prefix = backend_path + (self.prefix or b"")
+
+        def restore(found: re.Match[bytes]) -> bytes:
+            path = found[4]
+            is_ours = found[3] is None or _name_of(found[3]).lower() == _name_of(host).lower()
+            # A backend that knows its public path writes that itself.
+            is_public = len(self.path) > len(prefix) and is_below(path, self.path)
+            if not is_ours or is_public or not is_below(path, prefix):
+                return found[0]
+            return found[0][: -len(path)] + (self.path + path[len(prefix) :] or b"/")
+
+        return _location(restore, head)
+
+
+class _HostRoutes:
+    """The routes of one host, in order; finds those that a path can fit."""
+
+    def __init__(self, routes: Sequence[Route]) -> None:
+        self.all = routes
+        anchors = sorted({b"", *(anchor for route in routes for anchor in route.anchors)}, key=len, reverse=True)
+        self._longest_anchor = re.compile(b"|".join(map(re.escape, anchors))).match  # plain texts: no backtracking
+        self._by_anchor: dict[bytes, list[Route]] = {}
+
+    def candidates(self, path: bytes) -> Sequence[Route]:
+        """Return the routes that have an anchor with which `path` begins."""
+        found = self._longest_anchor(path.lower())
+        assert found is not None  # b"" is among them
+        if (routes := self._by_anchor.get(found[0])) is None:
+            routes = self._by_anchor[found[0]] = [it for it in self.all if found[0].startswith(it.anchors)]
+        return routes
 
 
 class Routes:
@@ -69,6 +168,7 @@ class Routes:
 
     :param admits: returns whether a client's address may send requests at all; None: all may.
     :param redirects: whether requests that take no route are sent to HTTPS, on `https_port`.
+    :param is_in_order: the routes count in the given order instead.
     """
 
     def __init__(
@@ -78,102 +178,91 @@ class Routes:
         admits: Callable[[str], bool] | None = None,
         redirects: bool = False,
         https_port: int = _HTTPS_PORT,
+        is_in_order: bool = False,
     ) -> None:
-        self._routes, self._default = sorted(routes, key=_rank), Route("", "/", redirects=redirects)
+        self._routes = [*routes] if is_in_order else sorted(routes, key=_rank)
+        self.default = Route("", "/", redirects=redirects)
+        """The route of the requests that take no other."""
         self._admits = admits
+        self._has_guards = any(it.admits for it in self._routes)
         self._https_port = b"" if https_port == _HTTPS_PORT else b":%d" % https_port
+        self._by_host: dict[bytes, _HostRoutes] = {}
+        self._by_routes: dict[tuple[Route, ...], _HostRoutes] = {}  # most hosts have the same
 
-    def direct(self, request: Request, forwarding: Forwarding) -> tuple[frozenset[str], bytes]:
-        """Return the backends that the request's route names, and the target that they get.
+    def direct(self, request: Request, forwarding: Forwarding) -> tuple[Route, bytes, Refused | None]:
+        """Return a request's route, the target that its backends get, and the proxy's own answer if it has one.
 
-        :raises Refused: when the proxy has to answer the request itself.
+        :raises Refused: when the client is not admitted, or servers would disagree about the route.
         """
-        route, target = self.find(forwarding.host, request.target)
-        for admits in (self._admits, route.admits):
-            if admits is not None and not admits(forwarding.source):
-                raise Refused(403, "the client's address is not in sourceRanges")
+        if self._admits is not None and not self._admits(forwarding.source):
+            raise _forbidden()
+        route, target = self.find(forwarding.host, request, forwarding.source)
         if route.redirects and not forwarding.is_encrypted:
             if not (name := _name_of(forwarding.host)):
                 raise Refused(400, "an empty Host")
             location = b"https://" + name + self._https_port + (request.target if request.target != b"*" else b"/")
             status = 301 if request.method in (b"GET", b"HEAD") else 308  # 308 keeps the method and the body
-            raise Refused(status, "this site is served by HTTPS", location)
-        return route.backends, target
+            return route, target, Refused(status, "this site is served by HTTPS", location)
+        return route, target, route.answer and route.answer.for_request(forwarding.host, request.target)
 
-    def find(self, host: bytes, target: bytes) -> tuple[Route, bytes]:
+    def find(self, host: bytes, request: Request, source: str) -> tuple[Route, bytes]:
         """Return the route of a request, and its target without dot segments and with the route's prefix.
 
-        :raises Refused: when servers would disagree about the route.
+        :raises Refused: when a route that fits does not admit `source`, or servers would disagree about the route.
         """
         if not self._routes:
-            return self._default, target
-        name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
-        routes = [route for route in self._routes if route.fits_host(name)]
-        path, mark, query = target.partition(b"?")
-        if path == b"*":
-            return next((it for it in routes if not it.path), self._default), target
+            return self.default, request.target
+        routes = self._by_host.get(host) or self._of_host(host)
+        path, mark, query = request.target.partition(b"?")
         if not has_other_spellings(path):
-            route = self._first(routes, path)
-            return route, route.rewrite(path) + mark + query
+            route = self._first(routes.candidates(path), path, request, source)
+            return route, request.target if route.prefix is None else route.rewrite(path) + mark + query
         path = remove_dot_segments(path)
-        route, loose = self._first(routes, normalize_escapes(path)), read_loosely(path)
+        normal, loose = normalize_escapes(encode_path(path.decode("latin-1"))), read_loosely(path)
         resolved = remove_dot_segments(loose)
-        loose_route = next((it for it in routes if _is_below(resolved, it.loose_path)), self._default)
+        route = self._first(routes.candidates(normal), normal, request, source)
+        loose_route = self._first(routes.all, resolved, request, source, is_loose=True)
         if loose_route is not route or (route.prefix is not None and resolved != loose):
             raise Refused(400, "a path that servers read in different ways")
         return route, route.rewrite(path) + mark + query
 
-    def _first(self, routes: list[Route], path: bytes) -> Route:
-        return next((route for route in routes if _is_below(path, route.path)), self._default)
+    def _of_host(self, host: bytes) -> _HostRoutes:
+        name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
+        routes = tuple(route for route in self._routes if route.fits_host(host, name))
+        if len(self._by_host) >= MOST_HOSTS:
+            self._by_host, self._by_routes = {}, {}
+        found = self._by_routes[routes] = self._by_routes.get(routes) or _HostRoutes(routes)
+        if len(host) < 300:  # no name is longer (RFC 1035 2.3.4)
+            self._by_host[host] = found
+        elif len(self._by_routes) > MOST_HOSTS:
+            self._by_routes = {}
+        return found
+
+    def _first(
+        self, routes: Sequence[Route], path: bytes, request: Request, source: str, is_loose: bool = False
+    ) -> Route:
+        """Return the first route that takes the request, after each that fits has admitted its client."""
+        first = None
+        for route in routes:
+            if (first is None or route.admits is not None) and route.fits(path, request, source, is_loose):
+                if route.admits is not None and not route.admits(source):
+                    raise _forbidden()
+                if first is None and not route.is_guard:
+                    first = route
+                    if not self._has_guards:
+                        break
+        return first or self.default
 
 
-def _encode(path: str) -> bytes:
-    """Return a configured path as a request has it, without the last slash."""
-    return quote(path.rstrip("/"), safe="/%:@!$&'()*+,;=").encode()
-
-
-def _is_below(path: bytes, top: bytes) -> bool:
-    return path.startswith(top) and path[len(top) : len(top) + 1] in (b"", b"/")
+def _forbidden() -> Refused:
+    return Refused(403, "the client's address is not in sourceRanges")
 
 
 def _name_of(host: bytes) -> bytes:
     """Return a `Host` without its port."""
-    return host[: host.index(b"]") + 1] if host[:1] == b"[" else host.partition(b":")[0]
+    return host[: host.find(b"]") + 1] if host[:1] == b"[" else host.partition(b":")[0]
 
 
 def _rank(route: Route) -> tuple[int, int, int]:
     kind = 2 if not route.host else 1 if route.host[:1] == b"*" else 0
     return kind, -len(route.host), -len(route.path)
-
-
-def normalize_escapes(text: bytes) -> bytes:
-    """Decode the escapes of unreserved characters, and write all others in upper case (RFC 3986 6.2.2.1, 6.2.2.2)."""
-
-    def spell(escape: re.Match[bytes]) -> bytes:
-        character = bytes((int(escape[0][1:], 16),))
-        return character if _is_unreserved(character) else escape[0].upper()
-
-    return _escapes(spell, text)
-
-
-def remove_dot_segments(path: bytes) -> bytes:
-    """Resolve "." and ".." (RFC 3986 5.2.4), escaped ones too; all other segments keep their spelling."""
-    kept: list[bytes] = []
-    dots = b""
-    for segment in path.split(b"/")[1:]:
-        dots = segment.lower().replace(b"%2e", b".")
-        if dots == b"..":
-            del kept[-1:]
-        elif dots != b".":
-            kept.append(segment)
-    if dots in (b".", b".."):
-        kept.append(b"")
-    return b"/" + b"/".join(kept)
-
-
-def read_loosely(path: bytes) -> bytes:
-    """Return `path` as lenient servers read it before they resolve dots.
-
-    nginx decodes "%2F" and merges slashes, Tomcat drops ";parameters", IIS takes a backslash for a slash.
-    """
-    return _separators(b"/", _parameters(b"", unquote_to_bytes(path)))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import ssl
 from binascii import Error, a2b_base64
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.pem import key_of, opened
+from kubevip_dataplane.pem import FOLDER, key_of, opened
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -27,32 +28,39 @@ class Certificates:
 
     A certificate whose files never were usable is left out. Without the clients' authorities no client is served.
 
-    :param wire: `certificates`, each a pair of files, `clientCaFile` and `isClientCertificateNeeded`.
+    :param wire: `certificates`, each a pair of files, and the other keys of `tls`.
     :param before: the certificates until now. Unchanged ones keep their contexts, and so their clients' sessions.
     """
 
     def __init__(self, wire: Message, contents: Contents, before: Certificates | None = None) -> None:
         self._ca_file: str | None = wire["clientCaFile"]
         self._is_needed = bool(wire["isClientCertificateNeeded"])
+        self._least_version, self._ciphers = wire["leastVersion"], wire["ciphers"]
         self._made: dict[object, tuple[ssl.SSLContext, list[str]]] = {}  # by all that they were made of
         self._by_name: dict[str, ssl.SSLContext] = {}
         self.context: ssl.SSLContext | None = None
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
         known = {} if before is None else before._made
         authorities = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
-        for files in wire["certificates"]:
-            if (texts := contents.get(key_of(files))) is None or authorities == ():
-                continue
-            basis = (*texts, authorities, self._is_needed)
-            context, names = self._made[basis] = known.get(basis) or (self._load(files, contents), names_in(texts[0]))
+        pairs = [texts for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
+        in_folder = contents.get(key_of((FOLDER, wire["folder"] or "")), [])
+        pairs += [in_folder[start : start + 2] for start in range(0, len(in_folder), 2)]
+        for texts in pairs if authorities != () else ():
+            basis = (*texts, authorities, self._is_needed, self._least_version, self._ciphers)
+            context, names = self._made[basis] = known.get(basis) or (self._load(texts, contents), names_in(texts[0]))
             context.sni_callback = self._choose
             self.context = self.context or context
             for name in names:
                 self._by_name.setdefault(name, context)
 
-    def _load(self, files: Sequence[str], contents: Contents) -> ssl.SSLContext:
+    def _load(self, texts: Sequence[str], contents: Contents) -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        with opened(files, contents) as (cert_file, key_file):
+        if self._least_version == "1.3":
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self._ciphers is not None:
+            with suppress(ssl.SSLError):  # `kubevip check` has refused unknown ones; a worker must not end for them
+                context.set_ciphers(self._ciphers)
+        with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
             context.load_cert_chain(cert_file, key_file)
         context.set_alpn_protocols(["http/1.1"])
         if self._ca_file is not None:

@@ -12,6 +12,7 @@ from kubevip_proxy_http._message.forwarding import Forwarding, answer, head_of, 
 from kubevip_proxy_http._message.grammar import IDEMPOTENT, Refused
 from kubevip_proxy_http._message.heads import RequestReader
 from kubevip_proxy_http._message.log_line import Entry, unread_request
+from kubevip_proxy_http._relay.timeouts import end_if_overdue
 from kubevip_proxy_http._relay.tunnel import Tunnel
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
 
@@ -21,21 +22,13 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._message.heads import Request, Response
     from kubevip_proxy_http._relay.listener import HttpListener
     from kubevip_proxy_http._relay.server import Server
-    from kubevip_proxy_http._relay.settings import HttpSettings
+    from kubevip_proxy_http._relay.settings import Service
 
 #: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
 
 _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
-
-
-#: How long a client may take to read its last response, while its further bytes are discarded. A socket that is closed
-#: with unread bytes is reset, and the answer may be lost with it (RFC 9112 9.6).
-LINGER_SECONDS = 2.0
-
-#: How long a response may stand still once its client sends no more: the client may have gone.
-HALF_CLOSED_SECONDS = 5.0
 
 
 class Client(Wire):
@@ -59,6 +52,7 @@ class Client(Wire):
         "own_servers",
         "request",
         "server",
+        "service",
         "since",
     )
 
@@ -70,7 +64,9 @@ class Client(Wire):
         self._reader = RequestReader(options.most_header_bytes)
         scheme = b"http" if listener.certificates is None else b"https"
         host = host.removeprefix("::ffff:")
-        self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.request_edits)
+        self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.service.request_edits)
+        self.service = options.service
+        """The options of the route of the current request, or of the last one."""
         self.line = _NO_ROUTE
         """The backends that the request's route names. Requests that may use the same backends wait together."""
         self.request: Request | None = None
@@ -134,10 +130,15 @@ class Client(Wire):
         target = request.target
         if options.routes is not None:
             try:
-                self.line, target = options.routes.direct(request, forwarding)
+                route, target, own_answer = options.routes.direct(request, forwarding)
             except Refused as refusal:
-                self.refuse(refusal)
+                route, own_answer = options.routes.default, refusal
+            self.line, self.service = route.backends, options.services[route]
+            if own_answer is not None:
+                self.refuse(own_answer)
                 return
+            if self.service.request_edits is not forwarding.edits:
+                forwarding.use_edits(self.service.request_edits)
         self._message = forwarding.pass_on(request.method, target, body)
         self._tried, self._why = (), ""
         listener.find_backend(self)
@@ -239,16 +240,23 @@ class Client(Wire):
         fields = response.fields
         if fields.length is None and (request.is_1_0 or not fields.is_chunked):
             self._is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
-        options = self._listener.options
-        extra = b"" if options.cookie is None else options.cookie.field_for(request, server.target.key)
+        service = self.service
+        if service.tally is not None:
+            service.tally.count(response.status, self._resources.loop.now - self.began_at)
+        extra = b"" if service.cookie is None else service.cookie.field_for(request, server.target.key)
         if self._forwarding.request_id:
             extra += b"\r\nX-Request-Id: " + self._forwarding.request_id
         if extra or self._is_last or request.is_1_0:
-            return head_of(
-                response, options.response_edits, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra
-            )
-        response.passed_on = response.passed_on or head_of(response, options.response_edits, is_last=False)
-        return response.passed_on
+            edits = service.response_edits
+            head = head_of(response, edits, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra)
+        else:
+            if response.passed_by is not service:
+                response.passed_on = head_of(response, service.response_edits, is_last=False)
+                response.passed_by = service
+            head = response.passed_on
+        if service.rewriting is None:
+            return head
+        return service.rewriting.restore_location(head, self._forwarding.host, server.target.path)
 
     def on_interim(self, response: Response) -> None:
         """Pass on a response that is not the last one (RFC 9110 15.2)."""
@@ -286,10 +294,13 @@ class Client(Wire):
         request, listener, self.server = self.request, self._listener, None
         assert request is not None
         self._is_last = self._is_last or self.is_in_body or request.is_1_0
-        head, body = answer(refusal, listener.options.response_edits, is_last=self._is_last)
+        page, service = listener.options.error_pages.get(refusal.status), self.service
+        head, body = answer(refusal, service.response_edits, is_last=self._is_last, page=page)
         if request.method == b"HEAD":
             body = b""
         listener.own_tally.count(refusal.status, listener.now - self.began_at)
+        if service.tally is not None:
+            service.tally.count(refusal.status, listener.now - self.began_at)
         self.send(head + body)
         if not self.is_closed:
             self.on_answered(refusal.status, len(body), None)
@@ -320,7 +331,7 @@ class Client(Wire):
         self.request = None
         server.tally.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
-        head = head_of(response, self._listener.options.response_edits, is_last=False)
+        head = head_of(response, self.service.response_edits, is_last=False)
         self._tunnel = Tunnel(self._listener, self, server, head + data, self.rest)
 
     # The end
@@ -336,6 +347,8 @@ class Client(Wire):
         self.left, self.chunks, self.rest = 0, None, b""
         self._drop_pipe()
         self.since = self._listener.now
+        if self.tls is not None:
+            self.sock, self.tls, self.has_more = self.tls.unwrap(), None, True
         try:
             self.sock.shutdown(socket.SHUT_WR)
         except OSError:
@@ -349,6 +362,7 @@ class Client(Wire):
         if self.request is None:
             self.request, self.began_at = unread_request(self.rest), self._listener.now
             self._forwarding.forget_request()
+            self.service = self._listener.options.service
         self.left, self.chunks, self.rest, self._is_last = 0, None, b"", True
         if server is not None:
             has_begun = server.response is not None
@@ -408,14 +422,13 @@ class Client(Wire):
         """Whether that backend accepted the connection."""
         return self._tunnel is not None or (self.server is not None and self.server.is_up)
 
-    def follow_options(self) -> None:
-        """Treat the next request by the listener's new options."""
-        options = self._listener.options
+    def follow_options(self, service: Service) -> None:
+        """Treat the next request by the listener's new options, and the current one by `service`."""
+        options, self.service = self._listener.options, service
         self._reader.most_bytes = options.most_header_bytes
-        self._forwarding.configure(options.trusts, options.has_ids, options.request_edits)
-        for server in (self.server, *(self.own_servers or {}).values()):
-            if server is not None:
-                server.forget_responses()
+        self._forwarding.configure(options.trusts, options.has_ids, options.service.request_edits)
+        if self.request is None:
+            self.line = _NO_ROUTE
 
     def start(self) -> None:
         """Wait for requests; where there are certificates, for a handshake first."""
@@ -465,27 +478,3 @@ class Client(Wire):
             self._tunnel.reset()
         else:
             super().reset()
-
-
-def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
-    """End the current request or wait of `client`, if that has taken too long."""
-    server = client.server
-    silent_for = now - (client.active_at if server is None else max(client.active_at, server.active_at))
-    if client.request is None and client.unsent:
-        if silent_for >= (options.idle_seconds if client.is_leaving else options.request_seconds):
-            client.reset()  # a part must not pass for the whole
-    elif client.is_leaving:
-        if now - client.since >= LINGER_SECONDS:
-            client.close()
-    elif client.request is None:
-        if client.rest and now - client.since >= options.header_seconds:
-            client.on_refused(Refused(408, "the rest of the header did not come"))
-        elif silent_for >= options.request_seconds:
-            client.close()
-    elif server is None or server.response is not None:
-        if silent_for >= (HALF_CLOSED_SECONDS if client.has_hung_up else options.idle_seconds):
-            client.reset()
-    elif client.is_in_body and silent_for >= options.request_seconds:
-        client.on_refused(Refused(408, "the rest of the request did not come"))
-    elif silent_for >= options.response_seconds:
-        client.on_refused(Refused(504, "the backend did not answer in time"))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from kubevip_dataplane.pem import key_of
 from kubevip_dataplane.worker import WATCH_ALL, BalancedListener, Probe, ProbeSettings, Tally
+from kubevip_proxy_http._relay.backend_tls import BackendTls
 from kubevip_proxy_http._relay.client import Client
 from kubevip_proxy_http._relay.server import Server
 from kubevip_proxy_http._relay.settings import HttpSettings
@@ -13,7 +13,6 @@ from kubevip_proxy_http._relay.settings import HttpSettings
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Collection, Sequence
-    from ssl import SSLContext
 
     from kubevip_dataplane.worker import Message, Notices, Socket, Target, WorkerResources
     from kubevip_proxy_http._relay.access_log import AccessLog
@@ -46,13 +45,13 @@ class HttpListener(BalancedListener[HttpSettings]):
         self._idle: dict[Target, list[Server]] = {}
         self.certificates: Certificates | None = None
         """The server certificates; None: clients connect without TLS."""
-        self._context: SSLContext | None = None
-        self.backend_tls: object = None
-        """Stands for the settings and files of TLS with backends; a connection that began under others is not kept."""
+        self.backend_tls = BackendTls(settings)
+        """A connection that began under other settings of TLS is not kept."""
         self._probes: dict[Target, Probe] = {}
         self.own_tally = Tally(settings.latency_bounds)
         """Counts the proxy's own answers, and those of backends that are gone."""
         self._tallies: dict[str, Tally] = {}
+        self._route_tallies: dict[str, Tally] = {}
         self.log: AccessLog | None = None
         super().__init__(resources, listening, targets, settings, notices)
 
@@ -68,23 +67,19 @@ class HttpListener(BalancedListener[HttpSettings]):
             from kubevip_proxy_http._relay.certificates import Certificates
 
             self.certificates = Certificates(settings.tls, settings.pem, self.certificates)
-        self._set_backend_tls(settings)
-        self._set_log(settings.access_log)
-        super().set_options(settings)
-        for client in self._connections:
-            cast("Client", client).follow_options()
-        for idle in self._idle.values():
-            for server in idle:
-                server.forget_responses()
-
-    def _set_backend_tls(self, settings: HttpSettings) -> None:
-        tls = settings.backend_tls
-        named = ([tls["caFile"] or ""], tls["certificate"] or ())
-        if (basis := (tls, [settings.pem.get(key_of(files)) for files in named])) != self.backend_tls:
-            self.backend_tls, self._context = basis, None
-            self._probe_settings = ProbeSettings({**_PROBE, "backendTls": tls, "pem": settings.pem})
+        if (backend_tls := BackendTls(settings)).basis != self.backend_tls.basis:
+            self.backend_tls = backend_tls
             for target in [it for it in self._idle if it.is_encrypted]:
                 self.close_idle(target)
+        known, self._route_tallies = self._route_tallies, {}
+        for service in settings.services.values() if len(settings.services) > 1 else ():
+            tally = known.get(service.name) or Tally(settings.latency_bounds)
+            service.tally = self._route_tallies.setdefault(service.name, tally)
+        self._set_log(settings.access_log)
+        super().set_options(settings)
+        by_name = {service.name: service for service in settings.services.values()}
+        for client in cast("set[Client]", self._connections):
+            client.follow_options(by_name.get(client.service.name, settings.service))
 
     def _set_log(self, wanted: Sequence[str] | None) -> None:
         if self.log is not None and (wanted is None or tuple(wanted) != self.log.settings):
@@ -102,8 +97,9 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def _shortest_timeout(self) -> float:
         options = self.options
-        spans = (options.idle_seconds, options.header_seconds, options.request_seconds, options.response_seconds)
-        return min(spans)
+        services = (options.service, *options.services.values())
+        of_services = (span for it in services for span in (it.idle_seconds, it.response_seconds))
+        return min(options.header_seconds, options.request_seconds, *of_services)
 
     # Choice of a backend
 
@@ -112,18 +108,15 @@ class HttpListener(BalancedListener[HttpSettings]):
 
         None when there is none to try; `BUSY` when all are at their limit.
         """
-        options, backends = self.options, self.backends
-        if not options.has_affinity:
-            source = ""
-        if not options.routed and options.cookie is None and not client.own_servers:
-            return backends.choose(self._loop.now, tried, source)
+        service, backends = client.service, self.backends
         rather: Callable[[str], bool] | None = None
         if client.own_servers:
             rather = client.own_servers.__contains__
-        elif options.cookie is not None and client.request is not None:
-            rather = options.cookie.read_backend(client.request)
-        among = backends.of_route(client.line) if options.routed else None
-        return backends.choose(self._loop.now, tried, source, among=among, rather=rather)
+        elif service.cookie is not None and client.request is not None:
+            rather = service.cookie.read_backend(client.request)
+        among = backends.of_route(client.line) if self.options.routed else None
+        source = source if service.has_affinity else ""
+        return backends.choose(self._loop.now, tried, source, among, rather, service.is_least_first)
 
     def tally_of(self, target: Target) -> Tally:
         """Return the tally of the responses of `target`."""
@@ -147,7 +140,10 @@ class HttpListener(BalancedListener[HttpSettings]):
             elif reason and target.unanswered and not probe.is_timed_out:  # a slow backend may only be busy
                 self.failed(target, "it accepts connections but sends no response", is_silent=False)
 
-        probe = self._probes[target] = Probe(self._loop, self._probe_settings, target, judge)
+        settings = ProbeSettings(
+            {**_PROBE, "backendTls": self.backend_tls.settings_of(target), "pem": self.options.pem}
+        )
+        probe = self._probes[target] = Probe(self._loop, settings, target, judge)
         probe.begin()
 
     # Connections to backends
@@ -168,28 +164,19 @@ class HttpListener(BalancedListener[HttpSettings]):
         if sock is None:
             return None
         self.keep_alive(sock)
-        server = Server(self, sock, target)
+        server = Server(self, sock, target, client.service.connect_seconds)
         server.watch(WATCH_ALL)
         self.connecting[server] = None
         return server
 
     def encrypt(self, server: Server) -> None:
         """Begin TLS with a backend that has accepted."""
-        from kubevip_dataplane.tls import client_context
-
-        tls = self.options.backend_tls
-        if self._context is None:
-            try:
-                self._context = client_context(
-                    ca_file=tls["caFile"],
-                    verify=bool(tls["verify"]),
-                    certificate=tls["certificate"],
-                    contents=self.options.pem,
-                )
-            except OSError as error:
-                server.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
-                return
-        server.encrypt(self._context, str(tls["serverName"] or server.target.name))
+        try:
+            context = self.backend_tls.context_of(server.target)
+        except OSError as error:
+            server.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
+            return
+        server.encrypt(context, str(self.backend_tls.settings_of(server.target)["serverName"] or server.target.name))
 
     def keep(self, server: Server) -> None:
         """Keep a connection for the next request."""
@@ -240,6 +227,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         """Return this listener's report for the control process."""
         health = super().health()
         health["requests"] = {key: tally.wire() for key, tally in (("", self.own_tally), *self._tallies.items())}
+        health["routes"] = {name: tally.wire() for name, tally in self._route_tallies.items()}
         if self.log is not None and not health["problem"]:
             health["problem"] = self.log.problem
         return health

@@ -46,7 +46,7 @@ class Server(Wire):
         "target",
     )
 
-    def __init__(self, listener: HttpListener, sock: Socket, target: Target) -> None:
+    def __init__(self, listener: HttpListener, sock: Socket, target: Target, connect_seconds: float) -> None:
         super().__init__(listener.resources, sock)
         self._listener = listener
         self.target = self.counted_for = target
@@ -62,7 +62,7 @@ class Server(Wire):
         self.is_reused = False
         """Whether the connection has carried a request before this one."""
         self.started_at = self.idle_since = self.active_at
-        self.deadline = self.active_at + listener.options.connect_seconds
+        self.deadline = self.active_at + connect_seconds
         """When the backend must have accepted."""
 
     def assign(self, client: Client, message: bytes) -> None:
@@ -82,10 +82,6 @@ class Server(Wire):
         """Send `data`, and keep the bytes that the backend does not take now."""
         if not self._takes_no_more:
             super().send(data)
-
-    def forget_responses(self) -> None:
-        """Drop the cached head of the last response: it was rewritten by the options before an edit."""
-        self._reader = ResponseReader()
 
     def release(self) -> None:
         """Detach the client, without sending it anything."""
@@ -126,7 +122,7 @@ class Server(Wire):
 
     def timed_out(self) -> None:
         """Give the backend up, and let the client try the next."""
-        seconds = self._listener.options.connect_seconds
+        seconds = round(self.deadline - self.started_at, 3)
         self._listener.failed(self.target, f"no answer within {seconds:g} s", is_silent=True)
         self._give_up()
 

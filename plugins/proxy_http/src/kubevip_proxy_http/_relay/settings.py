@@ -1,4 +1,4 @@
-"""The options of a load balancer, as a worker uses them."""
+"""The options of a load balancer and of its routes, as a worker uses them."""
 
 from __future__ import annotations
 
@@ -7,34 +7,42 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane.pem import PLAIN, key_of
 from kubevip_dataplane.worker import Settings, SourceRanges
+from kubevip_proxy_http._message.conditions import Condition
 from kubevip_proxy_http._message.fields import FieldEdits
-from kubevip_proxy_http._message.routing import Route, Routes
+from kubevip_proxy_http._message.routing import Answer, Route, Routes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from kubevip_dataplane.pem import Contents
-    from kubevip_dataplane.worker import Message
+    from kubevip_dataplane.worker import Message, Tally
     from kubevip_proxy_http._message.heads import Request
+
+_NO_EDITS: Message = {"set": {}, "remove": (), "add": {}}
 
 
 class AffinityCookie:
-    """A cookie called `name`, whose value stands for a backend and reveals nothing of it."""
+    """A cookie called `name`, whose value stands for a backend and reveals nothing of it.
 
-    def __init__(self, name: bytes) -> None:
-        self._name = name
+    :param fallback: another cookie that counts while the client lacks this one.
+    """
+
+    def __init__(self, name: bytes, fallback: AffinityCookie | None = None) -> None:
+        self._name, self._fallback = name, fallback
         self._find = re.compile(rb"(?i:\r\ncookie:)[^\r\n]*?(?<=[ ;\t:])" + name + rb"=([0-9a-f]+)").search
 
     def read_backend(self, request: Request) -> Callable[[str], bool] | None:
         """Return a test for the key of the backend that the request's cookie stands for; None: it has no cookie."""
         found = self._find(request.fields.text)
-        return None if found is None else lambda key: _token_of(key) == found[1]
+        if found is None:
+            return None if self._fallback is None else self._fallback.read_backend(request)
+        return lambda key: _token_of(key) == found[1]
 
     def field_for(self, request: Request, key: str) -> bytes:
         """Return the field that keeps a client at the backend `key`; empty if its request has that cookie already."""
-        is_named = self.read_backend(request)
-        if is_named is not None and is_named(key):
+        if (found := self._find(request.fields.text)) is not None and found[1] == _token_of(key):
             return b""
         return b"\r\nSet-Cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax" % (self._name, _token_of(key))
 
@@ -44,23 +52,60 @@ def _token_of(key: str) -> bytes:
     return blake2b(key.encode(), digest_size=8).hexdigest().encode()
 
 
+class Service:
+    """The options by which the requests of one route are served; spans in seconds.
+
+    :param wire: the load balancer's options.
+    :param own: the route's; None: this is for the requests that take no route.
+    """
+
+    __slots__ = (
+        "connect_seconds",
+        "cookie",
+        "has_affinity",
+        "idle_seconds",
+        "is_least_first",
+        "name",
+        "request_edits",
+        "response_edits",
+        "response_seconds",
+        "rewriting",
+        "tally",
+    )
+
+    def __init__(self, wire: Message, own: Message | None = None) -> None:
+        own = own or {"name": "default", "own": {}, "requestHeaders": _NO_EDITS, "responseHeaders": _NO_EDITS}
+        merged = wire | own["own"]
+        self.name = str(own["name"])
+        self.connect_seconds, self.idle_seconds = float(merged["connectSeconds"]), float(merged["idleSeconds"])
+        self.response_seconds = float(merged["responseSeconds"])
+        self.has_affinity, self.is_least_first = bool(merged["clientAffinity"]), merged["balance"] == "leastConnections"
+        self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
+        self.request_edits = _edits(wire["requestHeaders"], then=_edits(own["requestHeaders"]))
+        self.response_edits = _edits(own["responseHeaders"], then=_edits(wire["responseHeaders"]))
+        self.rewriting: Route | None = None
+        """The route, if it replaces a prefix."""
+        self.tally: Tally | None = None
+        """Counts the route's responses; None: the listener has no routes."""
+
+
 class HttpSettings(Settings):
     """The options of one load balancer; spans in seconds."""
 
     __slots__ = (
         "access_log",
         "backend_tls",
-        "cookie",
+        "error_pages",
         "has_ids",
         "header_seconds",
         "latency_bounds",
         "most_header_bytes",
         "pem",
-        "request_edits",
         "request_seconds",
-        "response_edits",
-        "response_seconds",
+        "route_tls",
         "routes",
+        "service",
+        "services",
         "tls",
         "trusts",
     )
@@ -69,16 +114,19 @@ class HttpSettings(Settings):
         super().__init__(wire)
         self.header_seconds = float(wire["headerSeconds"])
         self.request_seconds = float(wire["requestSeconds"])
-        self.response_seconds = float(wire["responseSeconds"])
         self.most_header_bytes = int(wire["mostHeaderBytes"])
         self.has_ids = bool(wire["requestId"])
         self.access_log: tuple[str, str] | None = wire["accessLog"]
         """File and format."""
-        self.cookie = AffinityCookie(wire["cookieAffinity"].encode()) if wire["cookieAffinity"] else None
-        self.routes = _routes(wire)
+        self.service = Service(wire)
+        """Serves the requests that take no route."""
+        self.services = dict(_read_routes(wire, self.service))
+        """The service of each route."""
+        self.routes = _join_routes(wire, [*self.services])
         """Decides where each request goes; None: to any backend."""
+        if self.routes is not None:
+            self.services[self.routes.default] = self.service
         self.routed = frozenset[str](name for route in wire["routes"] for name in route["backends"])
-        self.request_edits, self.response_edits = _edits(wire["requestHeaders"]), _edits(wire["responseHeaders"])
         self.latency_bounds = tuple(map(float, wire["latencyBounds"]))
         self.trusts = _members_of(wire["trustedProxies"])
         """Returns whether an address is that of a trusted proxy; None: no proxy is trusted."""
@@ -86,31 +134,61 @@ class HttpSettings(Settings):
         """The TLS settings for clients; None: without TLS."""
         self.backend_tls: Message = wire["backendTls"]
         """The TLS settings for backends of `https://`."""
+        self.route_tls: dict[str, Message] = {
+            name: route["backendTls"] for route in wire["routes"] if "backendTls" in route for name in route["backends"]
+        }
+        """The same for the backends of routes that have their own, by "HOST:PORT"."""
         self.pem: Contents = wire.get("pem", {})
-        """The content of the files that `tls` and `backend_tls` name."""
+        """The content of the files that the options name."""
+        self.error_pages = dict(_read_pages(wire["errorPages"], self.pem))
+        """The type and the body of the proxy's own errors, by status."""
 
 
 def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:
     return SourceRanges(networks).has if networks else None
 
 
-def _edits(wire: Message) -> FieldEdits | None:
-    return FieldEdits(wire["set"], wire["remove"]) if wire["set"] or wire["remove"] else None
+def _edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
+    return FieldEdits(wire["set"], wire["remove"], wire["add"], then) if any(wire.values()) else then
 
 
-def _routes(wire: Message) -> Routes | None:
-    routes = [
-        Route(
-            route["host"],
-            route["path"],
-            route["backends"],
-            prefix=route["replacePrefix"],
-            admits=_members_of(route["sourceRanges"]),
-            redirects=route["redirectToHttps"],
+def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Service]]:
+    cookies: dict[frozenset[str], AffinityCookie] = {}
+    for own in wire["routes"]:
+        route = Route(
+            own["host"],
+            own["path"],
+            own["backends"],
+            prefix=own["replacePrefix"],
+            admits=_members_of(own["sourceRanges"]),
+            redirects=own["redirectToHttps"],
+            conditions=[Condition(**it) for it in own["when"]],
+            answer=None if own["answer"] is None else Answer(**own["answer"]),
+            is_guard=own["isGuard"] and wire["isInWrittenOrder"],
         )
-        for route in wire["routes"]
-    ]
+        service = Service(wire, own)
+        service.rewriting = None if route.prefix is None else route
+        if not any(own["requestHeaders"].values()):
+            service.request_edits = default.request_edits  # the same object spares a client's requests a rewrite
+        if default.cookie is not None and route.backends and "cookieAffinity" not in own["own"]:
+            # Each set of backends needs a cookie of its own, or a browser's requests to two routes undo each other's.
+            name = b"%b-%b" % (wire["cookieAffinity"].encode(), _token_of(service.name)[:6])
+            service.cookie = cookies.setdefault(route.backends, AffinityCookie(name, default.cookie))
+        yield route, service
+
+
+def _join_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
     admits, redirects = _members_of(wire["requestSourceRanges"]), wire["redirectToHttps"]
     if not routes and admits is None and not redirects:
         return None
-    return Routes(routes, admits=admits, redirects=redirects, https_port=wire["httpsPort"])
+    return Routes(
+        routes, admits=admits, redirects=redirects, https_port=wire["httpsPort"], is_in_order=wire["isInWrittenOrder"]
+    )
+
+
+def _read_pages(pages: Sequence[Message], contents: Contents) -> Iterator[tuple[int, tuple[bytes, bytes]]]:
+    for page in pages:
+        if page["file"] is None:
+            yield page["status"], (page["contentType"].encode(), page["text"].encode(errors="replace"))
+        elif texts := contents.get(key_of((PLAIN, page["file"]))):
+            yield page["status"], (page["contentType"].encode(), texts[0].encode("latin-1"))

@@ -54,7 +54,7 @@ class Tunnel:
 
     def check_time(self, now: float) -> None:
         """Reset the tunnel if no byte has moved for too long."""
-        if self.active_at <= now - self._listener.options.idle_seconds:
+        if self.active_at <= now - self._owner.service.idle_seconds:
             self.reset()
 
     def hang_up(self) -> None:

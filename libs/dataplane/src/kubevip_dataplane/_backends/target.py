@@ -1,0 +1,96 @@
+"""One backend, as a worker knows it."""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+
+class Target:
+    """One backend, with its last known health. Compared by identity; `key` identifies the backend."""
+
+    __slots__ = (
+        "accepted",
+        "address",
+        "aliases",
+        "closes_when_down",
+        "connections",
+        "down_until",
+        "family",
+        "illness",
+        "is_asked",
+        "is_backup",
+        "is_drained",
+        "is_encrypted",
+        "is_silent",
+        "is_unchecked",
+        "key",
+        "name",
+        "path",
+        "reason",
+        "transferred_bytes",
+        "unanswered",
+        "weight",
+    )
+
+    def __init__(
+        self, key: str, host: str, port: int, weight: int = 1, *, name: str = "", is_encrypted: bool = False
+    ) -> None:
+        self.key = key
+        self.address = (host, port)
+        self.name = name or host
+        """The name that the backend's certificate has to bear: the host as it was configured."""
+        self.is_encrypted = is_encrypted
+        self.aliases: Sequence[str] = ()
+        """The configured backends, as "NAME:PORT", whose address this is."""
+        self.path = b""
+        """The path of its URL without the last slash: it goes before the path of each request."""
+        self.connections = 0
+        """The clients that the backend serves now, in this process."""
+        self.accepted = self.transferred_bytes = 0
+        """The connections that it accepted from this process, and their bytes in both directions."""
+        self.is_backup = False
+        """Whether the backend is used only while no other one is up."""
+        self.illness = ""
+        """Why the backend failed its health check; empty: it did not, or there is none. An ill backend gets no
+        clients."""
+        self.closes_when_down = False
+        """Whether its connections are reset when it fails its health check."""
+        self.is_drained = False
+        """Whether it has the weight 0, and still serves the clients that prefer it."""
+        self.is_unchecked = False
+        """Whether its first check or lookup is under way."""
+        self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.weight = weight
+        self.reason = ""
+        """Why the backend is down; empty: it is up."""
+        self.unanswered = 0
+        """The requests in a row that the backend accepted and left without a response."""
+        self.down_until = 0.0
+        self.is_silent = False
+        self.is_asked = False
+        """Whether a connection is finding out if the backend is back."""
+
+    @classmethod
+    def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
+        """Make a target from its form in a message."""
+        target = cls(
+            str(wire["key"]),
+            str(wire["host"]),
+            int(wire["port"]),
+            int(wire["weight"]),
+            name=str(wire["name"]),
+            is_encrypted=bool(wire["isEncrypted"]),
+        )
+        target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
+        target.path = str(wire.get("path", "")).encode()
+        target.aliases, target.is_unchecked = wire.get("aliases", ()), bool(wire.get("isUnchecked"))
+        target.closes_when_down, target.is_drained = bool(wire.get("closesWhenDown")), bool(wire.get("isDrained"))
+        return target
+
+    def is_among(self, names: frozenset[str]) -> bool:
+        """Return whether `names` has this backend as "HOST:PORT", by its address or by its configured name."""
+        return self.key in names or not names.isdisjoint(self.aliases)

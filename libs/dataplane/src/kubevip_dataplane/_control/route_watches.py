@@ -1,0 +1,112 @@
+"""Watches the backends of a listener whose routes may have health checks of their own."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_dataplane._control.watching import BackendWatch, like_traffic
+from kubevip_dataplane.options import DEFAULT_ROUTE, wire_check
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from kubevip import Backend, Listener
+    from kubevip_dataplane._control.workers.pool import WorkerPool
+    from kubevip_dataplane._messages import Message
+
+
+class RouteWatches:
+    """One `BackendWatch` for each route that checks its backends in its own way, and one for all other backends.
+
+    The options' `routes` have `name` and `backends`, and may have `healthCheck`, `backendTls` and `needsBackends`.
+    Routes that share a backend agree about its check, so the first of them watches it.
+    """
+
+    def __init__(self, pool: WorkerPool, changed: Callable[[], None]) -> None:
+        self._pool, self._changed = pool, changed
+        self._watches: dict[int, BackendWatch] = {}  # by the index of the route; -1: the listener's own
+        self._order: dict[str, int] = {}
+        self._routes: Sequence[Message] = ()
+
+    def configure(self, listener: Listener, options: Message) -> None:
+        """Watch the backends of `listener` from now on; those that keep their check keep their state."""
+        self._routes = options.get("routes", ())
+        self._order = {str(backend): index for index, backend in enumerate(listener.backends)}
+        own = None if listener.health_check is None else wire_check(listener.health_check)
+        checks, owners = {-1: like_traffic(own, options)}, dict[str, int]()
+        for index, route in enumerate(self._routes):
+            if (check := like_traffic(route.get("healthCheck") or own, options | route)) != checks[-1]:
+                checks[index] = check
+                owners = dict.fromkeys(route["backends"], index) | owners
+        shares: dict[int, list[Backend]] = {}
+        for backend in listener.backends:
+            shares.setdefault(owners.get(str(backend), -1), []).append(backend)
+        before, self._watches = self._watches, {}
+        watched_by = {str(backend): index for index, watch in before.items() for backend in watch.written}
+        for index, backends in shares.items():
+            # An edit may move a route in the list: the watch that has had one of its backends goes on.
+            former = next((watched_by[key] for key in map(str, backends) if watched_by.get(key) in before), -1)
+            if (watch := before.pop(former, None)) is None:
+                watch = BackendWatch(self._pool, (), None, self._changed)
+                watch.enter()
+            self._watches[index], watch.uses_drained = watch, bool(options.get("usesDrained"))
+            watch.set_wired_check(checks[index])
+            watch.set_backends(backends)
+        for watch in before.values():
+            watch.leave()
+
+    def leave(self) -> None:
+        """End all lookups and checks."""
+        while self._watches:
+            self._watches.popitem()[1].leave()
+
+    def backends(self) -> list[Backend]:
+        """Return the backends, one for each address, in the order of the configuration."""
+        found = {str(it): it for watch in self._watches.values() for it in watch.backends}
+        if len(self._watches) < 2:
+            return [*found.values()]
+        return sorted(found.values(), key=lambda it: self._order.get(f"{it.host}:{it.port}" if it.host else str(it), 0))
+
+    def wire_backends(self) -> list[Message]:
+        """Encode the backends for a listener in a worker, in that order."""
+        wired = {wire["key"]: wire for watch in self._watches.values() for wire in watch.wire_backends()}
+        return [wired[str(it)] for it in self.backends()] if len(self._watches) > 1 else [*wired.values()]
+
+    def down(self) -> dict[str, str]:
+        """Return why backends are down, by `str(backend)`."""
+        return {key: reason for watch in self._watches.values() for key, reason in watch.down().items()}
+
+    def has_unchecked(self) -> bool:
+        """Return whether the first check or lookup of a backend is under way."""
+        return any(watch.unchecked() for watch in self._watches.values())
+
+    def find_outage(self) -> str:
+        """Describe it if the checks have found every backend down; "" otherwise."""
+        if not all(watch.is_dark() for watch in self._watches.values()):
+            return ""
+        used = sum(1 for it in self.backends() if it.weight)
+        return f"none of its {used} backends answers" if used else ""
+
+    def find_problem(self) -> str:
+        """Return why the backends of a check cannot be checked; "" if all checks run."""
+        return next((watch.problem for watch in self._watches.values() if watch.problem), "")
+
+    def find_warning(self) -> str:
+        """Return a fault that takes no backend out at once."""
+        return next(filter(None, (watch.find_warning() for watch in self._watches.values())), "")
+
+    def backends_of_routes(self) -> Iterator[tuple[str, set[str]]]:
+        """Yield the name of each route, and the keys of its backends; nothing for a listener without routes."""
+        if not self._routes:
+            return
+        keys: dict[str, list[str]] = {}  # by the backends as they are written
+        for watch in self._watches.values():
+            for backend in watch.backends:
+                for written in watch.aliases_of(backend):
+                    keys.setdefault(written, []).append(str(backend))
+        others = keys.keys() - {name for route in self._routes for name in route["backends"]}
+        by_name: dict[str, set[str]] = {}
+        for route in (*self._routes, {"name": DEFAULT_ROUTE, "backends": ()}):
+            names = (route["backends"] or others) if route.get("needsBackends", True) else ()
+            by_name.setdefault(route["name"], set()).update(key for name in names for key in keys.get(name, ()))
+        yield from ((name, found) for name, found in by_name.items() if found or name != DEFAULT_ROUTE)

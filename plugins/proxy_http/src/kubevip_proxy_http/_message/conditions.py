@@ -1,0 +1,82 @@
+"""The conditions of routes: tests of one part of a request. Each takes a time that is linear in that part."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from kubevip_dataplane.worker import SourceRanges
+from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, read_loosely
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from kubevip_proxy_http._message.heads import Request
+
+#: One value of a list (RFC 9110 5.6.1): a comma within quotes divides nothing.
+_values = re.compile(rb'(?:[^,"]|"(?:[^"\\]|\\.?)*+"?)++').findall
+
+_AS_DOTS = bytes.maketrans(b":/?", b"...")
+
+
+class Condition:
+    """Holds if one of `texts` fits `part` of a request by `test`; see `kubevip_proxy_http._route_config.Condition`."""
+
+    __slots__ = ("_fits", "_fits_loosely", "_has_source", "_is_negated", "_lines", "anchors", "part")
+
+    def __init__(
+        self,
+        part: str,
+        test: str,
+        texts: Sequence[str],
+        field: str = "",
+        ignores_case: bool = False,
+        is_negated: bool = False,
+    ) -> None:
+        self.part, self._is_negated = part, is_negated
+        encoded = [normalize_escapes(encode_path(it)) if part == "path" else it.encode() for it in texts]
+        self._fits = _make_test(test, encoded, ignores_case)
+        self._fits_loosely = (
+            _make_test(test, map(read_loosely, encoded), ignores_case) if part == "path" else self._fits
+        )
+        self._has_source = SourceRanges(texts if part == "source" else ()).has
+        self._lines = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
+        self.anchors = encoded if part == "path" and test in ("is", "begins") and not is_negated else None
+        """The texts with one of which each path that fits begins, in any case; None: any path may fit."""
+
+    def holds_for(self, text: bytes, *, is_loose: bool = False) -> bool:
+        """Test a host or a path; `is_loose`: the path is spelt as lenient servers read it."""
+        return (self._fits_loosely if is_loose else self._fits)(text) != self._is_negated
+
+    def holds(self, request: Request, source: str) -> bool:
+        """Test any other part of a request that comes from the address `source`."""
+        if self.part == "source":
+            return self._has_source(source) != self._is_negated
+        return any(map(self._fits, self._texts_of(request))) != self._is_negated
+
+    def _texts_of(self, request: Request) -> Iterator[bytes]:
+        if self.part == "method":
+            yield request.method
+        elif self.part == "query":
+            yield from request.target.split(b"?", 1)[1:]
+        else:
+            for line in self._lines(request.fields.lines):
+                yield from (value.strip(b" \t") for value in _values(line) or (b"",))
+
+
+def _make_test(test: str, texts: Iterable[bytes], ignores_case: bool) -> Callable[[bytes], bool]:
+    wanted = tuple(it.lower() if ignores_case else it for it in texts)
+    labels = [b".%b." % it.translate(_AS_DOTS).strip(b".") for it in wanted]
+
+    def has_labels(text: bytes) -> bool:
+        return any(map((b".%b." % text.translate(_AS_DOTS)).__contains__, labels))
+
+    tests: dict[str, Callable[[bytes], bool]] = {
+        "is": frozenset(wanted).__contains__,
+        "begins": lambda text: text.startswith(wanted),
+        "ends": lambda text: text.endswith(wanted),
+        "contains": lambda text: any(map(text.__contains__, wanted)),
+        "hasLabels": has_labels,
+    }
+    fits = tests[test]
+    return (lambda text: fits(text.lower())) if ignores_case else fits
