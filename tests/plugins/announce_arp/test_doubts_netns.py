@@ -29,7 +29,10 @@ async def resumed(sign, wire, tmp_path, monkeypatch):
     clock = tmp_path / "since_epoch"
     monkeypatch.setattr(doubts, "HARDWARE_CLOCK", clock)
     clock.write_text("1700000000\n")
-    host, tenure = attrs.evolve(make_host(tmp_path), marks=lambda group: ("n1", "n2")), make_tenure(group="api")
+    host, tenure = (
+        attrs.evolve(make_host(tmp_path), marks=lambda group: ("n1", "n2")),
+        make_tenure(group="api", seconds=60),
+    )
     async with ARP.open(ArpConfig(count=20, interval=Duration(0.05), refresh=Duration(1)), host) as announcer:
         async with announcer.announce(VIP4, tenure, lambda health: None):
             await sleep(0.1)
@@ -60,6 +63,9 @@ async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch,
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypatch, sign) -> None:
     async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
+        await sleep(doubts.LEAST_SECONDS)
+        tenure.renew(60)  # by an answer from before the pause
+        tenure.renew(5)  # the time that it has to withdraw
         await sleep(0.2)
         tenure.end()
         await sleep(0.2)

@@ -61,6 +61,7 @@ def _read_clocks() -> tuple[float, float]:
 class _Doubt(Generic[ItemT]):
     stop_following: Callable[[], None]
     since: float
+    valid_until: float
     renewals: int = 0
     held_back: list[ItemT] = field(factory=list[ItemT])
 
@@ -78,7 +79,8 @@ class Doubts(Generic[ItemT]):
     def cast(self, tenure: Tenure) -> None:
         """Doubt a tenure from now on. One without an end has no successor, and is never renewed."""
         if tenure not in self._doubts and 0 < tenure.remaining_seconds < math.inf:
-            self._doubts[tenure] = _Doubt(tenure.follow(lambda _: self._note_renewal(tenure)), current_time())
+            stop_following = tenure.follow(lambda _: self._note_move(tenure))
+            self._doubts[tenure] = _Doubt(stop_following, current_time(), tenure.valid_until)
 
     def hold_back(self, tenure: Tenure, item: ItemT) -> bool:
         """Return whether a tenure is in doubt; if so, keep the item for `release`."""
@@ -86,10 +88,11 @@ class Doubts(Generic[ItemT]):
             doubt.held_back.append(item)
         return doubt is not None
 
-    def _note_renewal(self, tenure: Tenure) -> None:
+    def _note_move(self, tenure: Tenure) -> None:
         doubt = self._doubts[tenure]
-        doubt.renewals += 1
-        is_confirmed = doubt.renewals >= RENEWALS and current_time() - doubt.since >= LEAST_SECONDS
+        is_renewed = tenure.valid_until > doubt.valid_until  # the end also moves when the tenure is given up
+        doubt.renewals, doubt.valid_until = doubt.renewals + is_renewed, tenure.valid_until
+        is_confirmed = is_renewed and doubt.renewals >= RENEWALS and current_time() - doubt.since >= LEAST_SECONDS
         if is_confirmed or tenure.remaining_seconds <= 0:
             del self._doubts[tenure]
             doubt.stop_following()
