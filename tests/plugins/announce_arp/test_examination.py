@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from ipaddress import ip_address, ip_interface
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +10,9 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Interface, Machine, Outlook, VirtualIP
-from kubevip_announce_arp._config import ArpConfig
+from kubevip_announce_arp import _examination
+from kubevip_announce_arp._capabilities import CAP_NET_RAW
+from kubevip_announce_arp._config import AddressConfig, ArpConfig
 from kubevip_announce_arp._examination import examine_arp, settings
 
 if TYPE_CHECKING:
@@ -81,3 +84,12 @@ async def test_doctor_finds_another_machine_with_the_address(wire: Any, holder: 
         tg.cancel_scope.cancel()
     (finding,) = findings
     assert (finding.is_good, fact in finding.fact, "02:00:00:00:aa:02" in finding.fact) == (is_good, True, True)
+
+
+@pytest.mark.anyio
+async def test_doctor_says_that_the_fence_needs_raw_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_examination, "find_missing", lambda needed: ["CAP_NET_RAW"] * (needed == CAP_NET_RAW))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    finding = (await _examination.examine_address(AddressConfig(), outlook("10.9.0.1/24")))[-1]
+    assert finding.fact == "needs CAP_NET_RAW, which this process lacks"
+    assert finding.consequence.startswith("a process that hangs keeps its addresses")

@@ -29,6 +29,7 @@ ANSWER_SECONDS = 0.4
 
 #: So many addresses are asked for; of thousands the first are a sufficient sample.
 MOST_ASKED = 20
+_UNFENCED = "a process that hangs keeps its addresses for seconds, beside its successor's"
 _LOST = "clients reach one or the other, by chance"
 
 
@@ -39,7 +40,7 @@ async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[F
         lacking = list(_rights(CAP_NET_ADMIN))
         findings += lacking
         if config.fence is not FencePolicy.OFF and not lacking:
-            findings.append(await to_thread.run_sync(_fence))
+            findings += [*_rights(CAP_NET_RAW, _UNFENCED)] or [await to_thread.run_sync(_fence)]  # packets renew it
     return findings
 
 
@@ -57,7 +58,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     return findings
 
 
-def _rights(needed: int) -> Iterator[Finding]:
+def _rights(needed: int, consequence: str = "a daemon with these rights ends with status 77") -> Iterator[Finding]:
     for name in find_missing(needed):
         lack = f"needs {name}, which this process lacks"
         if os.geteuid():  # a user's shell lacks the capabilities that a unit grants to that user
@@ -65,7 +66,7 @@ def _rights(needed: int) -> Iterator[Finding]:
         else:
             yield Finding(
                 fact=lack,
-                consequence="a daemon with these rights ends with status 77",
+                consequence=consequence,
                 remedy="grant the capability to this container, or in the unit's CapabilityBoundingSet=",
             )
 
@@ -77,7 +78,7 @@ def _fence() -> Finding:
     except OSError as error:
         return Finding(
             fact=f"nf_tables cannot be used: {error.strerror}",
-            consequence="a process that hangs keeps its addresses for seconds, beside its successor's",
+            consequence=_UNFENCED,
             remedy="modprobe nf_tables",
         )
     return Finding(fact="the kernel has nf_tables, so a process that hangs is silenced")
