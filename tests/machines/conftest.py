@@ -9,6 +9,8 @@ from contextlib import ExitStack
 import pytest
 from tests.machines.machines import MEMBERS, Machines
 
+_kept = []  # the programs of nodes that stay up
+
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory):
@@ -23,7 +25,7 @@ def machines(tmp_path_factory):
             yield made
         finally:
             if os.environ.get("KEEP_MACHINES"):
-                started.pop_all()
+                _kept.append(started.pop_all())
             else:
                 made.tool("down")
 

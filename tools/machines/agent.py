@@ -48,8 +48,10 @@ def run(path: str, command: str, timeout_seconds: float) -> int:
     if not sys.stdin.isatty() and (given := sys.stdin.buffer.read()):
         request["input-data"] = base64.b64encode(given).decode()
     process = {"pid": ask(path, timeout_seconds, "guest-exec", request)["pid"]}
+    pause = 0.1
     while not (state := ask(path, timeout_seconds, "guest-exec-status", process))["exited"]:
-        time.sleep(0.3)  # noqa: TID251 -- the agent has no request that waits
+        time.sleep(pause)  # noqa: TID251 -- the agent has no request that waits
+        pause = min(1.3 * pause, 2.0)  # each request costs an emulated guest some 50 ms
     sys.stdout.buffer.write(base64.b64decode(state.get("out-data", "")))
     return int(state.get("exitcode", 128 + state.get("signal", 0)))
 

@@ -44,7 +44,9 @@ start_qemu() { # NODE
         ip -n "$PREFIX-switch" tuntap add "$1" mode tap
         ip -n "$PREFIX-switch" link set "$1" master br0 up
     fi
-    ip netns exec "$PREFIX-switch" qemu-system-x86_64 -accel "$MACHINES_ACCEL" -cpu "$processor" -m "$MACHINES_MEMORY" \
+    # On a busy machine a guest would get too little time to keep a lease, or to convince its keeper that it lives.
+    ip netns exec "$PREFIX-switch" nice -n -10 \
+        qemu-system-x86_64 -accel "$MACHINES_ACCEL" -cpu "$processor" -m "$MACHINES_MEMORY" \
         -nodefaults -display none -daemonize -pidfile "$files.pid" \
         -kernel "$IMAGE/vmlinuz" -initrd "$IMAGE/initrd" \
         -append "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 systemd.hostname=$1" \
