@@ -45,6 +45,7 @@ from kubevip._daemon.upgrades import Upgrades
 from kubevip._plugins.machine import read_machine
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.fitness import EVERYTHING
+from kubevip._runtime.listener import SETTLE_SECONDS
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore
 from kubevip._runtime.supervise import causes, supervise
@@ -233,7 +234,8 @@ class _Node:
             await unread.wait_until(lambda names: not names)
         while True:
             seen = await unread.wait_for_change(seen)
-            health = Health(reason=f"{', '.join(sorted(seen))} has published nothing yet", shortfall=EVERYTHING)
+            reason = f"{', '.join(sorted(seen))} has published nothing yet"
+            health = Health(reason=reason, shortfall=EVERYTHING, settle_seconds=SETTLE_SECONDS)
             self._reconciler.report_for_all("sources", health if seen else Health())
 
     async def _watch_start(self) -> None:
