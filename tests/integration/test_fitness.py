@@ -131,7 +131,9 @@ class Site:
     def tenures(self):
         """Return the holder of each group but anycast's, with its term; a group without exactly one is left out."""
         rows = [(name, it) for name, node in self.nodes.items() for it in node.status().get("groups", ())]
-        held = {it: [(name, row["term"]) for name, row in rows if row["name"] == it and row["is_leading"]] for it in VIPS}
+        held = {
+            it: [(name, row["term"]) for name, row in rows if row["name"] == it and row["is_leading"]] for it in VIPS
+        }
         return {it: found[0] for it, found in held.items() if len(found) == 1 and it != "anycast"}
 
     def ask(self, group, times=1):

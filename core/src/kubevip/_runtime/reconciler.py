@@ -23,9 +23,10 @@ from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
+from kubevip._runtime.leadership.fitness import EVERYTHING
 from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
-from kubevip._runtime.listener import ListenerTask
+from kubevip._runtime.listener import SETTLE_SECONDS, ListenerTask
 from kubevip._runtime.plan import (
     CheckUnit,
     GroupUnit,
@@ -251,8 +252,11 @@ class Reconciler:
         )
 
     def _report_failed_service(self, instance: ResolvedInstance, reason: str) -> None:
-        """Count a failed announcer against each of its addresses, so that another node can take them over."""
-        if instance.kind is Kind.ANNOUNCER:
+        """Count a failed announcer against each of its addresses, and a failed proxy against all groups."""
+        if instance.kind is Kind.PROXY:
+            health = Health(reason=reason, shortfall=EVERYTHING, settle_seconds=SETTLE_SECONDS)
+            self.report_for_all(f"proxy {instance.name}", health if reason else Health())
+        elif instance.kind is Kind.ANNOUNCER and reason:
             tasks = [it.task for it in self._running.values() if isinstance(it.task, VirtualIPTask)]
             self._context.queue.call_now_or_soon(
                 partial(it.note_failed_announcer, instance.name, reason) for it in tasks

@@ -40,7 +40,7 @@ class ServiceTask:
 
     `settled` is set when the service opened, failed for the first time or ended; `refused` is the error if trying again
     cannot help. `inside(service)` runs while the service is open; by default the task only waits.
-    `report_failure(reason)` is called after each failure; `failure` keeps that reason until the service is open.
+    `report_failure(reason)` is called after each failure, and with "" after them; `failure` keeps that reason until the service is open.
     """
 
     def __init__(
@@ -87,6 +87,8 @@ class ServiceTask:
         try:
             await supervise(self._what, self._open, failed=self._failed, rng=self._rng)
         finally:
+            if self.failure:
+                self._report_failure("")
             self.settled.set()  # wake all waiters: this service will not open any more
             self._store.services.pop((self._instance.kind.value, self._instance.name), None)
             self._store.touch()
@@ -116,6 +118,8 @@ class ServiceTask:
                 if self._handed_over.pop(key, None) is not None and isinstance(service, SupportsBatches):
                     self._adopting.append(service)
                 logger.debug("%s is open", self._what)
+                if self.failure:
+                    self._report_failure("")
                 self.failure = ""
                 self._show("open")
                 self._slot.put(service)

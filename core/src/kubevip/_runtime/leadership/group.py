@@ -7,7 +7,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, create_task_group, move_on_after, sleep
+from anyio import CancelScope, create_task_group, current_time, move_on_after, sleep
 
 from kubevip._contract.election import Following, Leading
 from kubevip._contract.health import Health
@@ -65,6 +65,7 @@ class GroupStates(dict[str, GroupState]):
     def __init__(self, takeovers: Takeovers) -> None:
         self._takeovers = takeovers
         self._unwell: dict[str, Health] = {}
+        self._unwell_since: dict[str, float] = {}
 
     def __missing__(self, group: str) -> GroupState:
         group_state = self[group] = GroupState(group, self._takeovers)
@@ -74,14 +75,16 @@ class GroupStates(dict[str, GroupState]):
 
     def report_for_all(self, part: str, health: Health) -> None:
         """Count a part of the node itself for the fitness of every group, future groups included."""
-        if health == self._unwell.get(part, Health()):
+        if health == (before := self._unwell.get(part, Health())):
             return
-        if health == Health():
-            del self._unwell[part]
-        else:
-            self._unwell[part] = health
+        self._unwell.pop(part, None)
+        since = self._unwell_since.pop(part, current_time())
+        if health != Health():
+            self._unwell[part], self._unwell_since[part] = health, since
+        # A lasting fault may be one that all share, so its end counts like any rise. That of a drain counts at once.
+        is_counted = part in self._unwell or 0 < before.settle_seconds < current_time() - since
         for group_state in self.values():
-            if part in self._unwell:
+            if is_counted:
                 group_state.fitness.report(part, health)
             else:
                 group_state.fitness.forget(part)
