@@ -4,10 +4,10 @@ Three nodes stand behind BIRD. Each election has a group, an address and a load 
 fault tries all elections at once. A node's backend is on its own loopback, and answers with the node's name.
 """
 
-import json
+import os
 import socket
 import subprocess
-import threading
+import threading  # noqa: TID251 -- the test is synchronous
 import time
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
@@ -24,11 +24,36 @@ from kubevip_lab._network.daemon import find_program
 from kubevip_lab._subjects.api_server import ADDRESS, open_api_server
 
 NODES = ("n1", "n2", "n3")
-VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 1)}
+VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 11)}
 CHECK_PORT, BACKEND_PORT = 8099, 8080
 
 #: Longer than any holder waits before it counts a fault, and than any standby waits before it counts a rise.
 FAULT_SECONDS, RISE_SECONDS = 7.0, 4.0
+
+
+BROKEN_PROXY = """
+import attrs
+from kubevip import Provider, hookimpl
+from kubevip.errors import ProxyError
+
+@attrs.frozen
+class Config:
+    "No settings."
+
+def refuse(config, host):
+    raise ProxyError("its engine is not installed")
+
+@hookimpl
+def kubevip_proxies():
+    yield Provider(name="broken", summary="Never opens", config=Config, open=refuse, protocols=("tcp",))
+"""
+
+
+def install_broken_proxy(folder):
+    (folder / "broken.py").write_text(BROKEN_PROXY)
+    (record := folder / "broken-1.dist-info").mkdir()
+    (record / "METADATA").write_text("Metadata-Version: 2.1\nName: broken\nVersion: 1\n")
+    (record / "entry_points.txt").write_text("[kubevip]\nbroken = broken\n")
 
 
 class Answerer:
@@ -57,18 +82,23 @@ class Answerer:
 
 
 class Site:
-    def __init__(self, folder, stack):
+    def __init__(self, folder, stack, when_unfit="demote"):
+        self.when_unfit = when_unfit
         self.folder, self.hosts = folder, stack.enter_context(open_network(NODES))
-        self.port, self.answerers, self.edits = 80, {}, {name: {} for name in NODES}
+        self.port, self.answerers = 80, {}
         stack.callback(lambda: [it.close() for it in self.answerers.values()])
         self._wire()
+        install_broken_proxy(folder)
         neighbors = [Neighbor(f"10.0.{it[1]}.2") for it in NODES]
         self.router = stack.enter_context(open_router(Bird, self.hosts["router"], neighbors))
         self._start_stores(stack)
-        self.nodes = {name: Node(self.hosts[name], folder, "bgp,arp,raft,k8s,etcd,vrrp,tcp,checks") for name in NODES}
+        self.nodes = {
+            name: Node(self.hosts[name], folder, "bgp,arp,raft,k8s,etcd,vrrp,tcp,checks,broken") for name in NODES
+        }
         self.wait_for = self.nodes["n1"].wait_for
         for name, node in self.nodes.items():
             node.daemon.arguments[:0] = [find_program("unshare", "util-linux has it"), "--mount"]
+            node.daemon.environment = {**os.environ, "PYTHONPATH": str(folder)}
             self.listen(name, CHECK_PORT)
             self.listen(name, BACKEND_PORT)
             stack.callback(node.stop)
@@ -79,7 +109,7 @@ class Site:
         router = self.hosts["router"]
         ip(router, f"address add {ADDRESS} dev lo", "link add lan up type bridge")
         for name in NODES:
-            place = f"/proc/{threading.get_native_id()}/fd/{self.hosts[name].namespace}"
+            place = f"/proc/{os.getpid()}/fd/{self.hosts[name].namespace}"
             ip(router, *(f"link add {it}-{name} up type veth peer name {it} netns {place}" for it in ("vrrp", "vips")))
             ip(router, f"link set vrrp-{name} master lan")
             ip(self.hosts[name], f"address add 10.7.0.{name[1]}/24 dev vrrp", "link set vrrp up", "link set vips up")
@@ -96,30 +126,40 @@ class Site:
             self.etcd.start([self.etcd])
             servers.await_listening(self.etcd)
 
-    def configure(self, name):
+    def configure(self, name, *, ports=(80,), balancers=(), sources=None):
         members = [{"name": it, "address": f"10.0.{it[1]}.2"} for it in NODES]
         peers = [{"address": f"10.0.{it[1]}.1", "asn": ROUTER_AS, "nodes": [it], "bfd": None} for it in NODES]
         check = {"type": "tcp", "interval": "1s", "timeout": "1s", "rise": 1, "fall": 3}
         backends = [{"address": "127.0.0.1", "port": BACKEND_PORT}]
+        at_n1, own_check = {"prefer": ["n1"], "failBack": "1s"}, {**check, "port": CHECK_PORT}
+        at_n1["whenUnfit"] = self.when_unfit
         routed = {"interface": "vips", "announce": ["address", "bgp"]}
         balancer = {"type": "tcp", "backends": backends, "healthCheck": {**check, "fall": 1}}
         self.nodes[name].configure(
             elections={
-                "raft": {"members": members, "timing": {"heartbeat": "300ms", "promise": "3s"}},
-                "k8s": {"kubeconfig": str(self.api.kubeconfig), "lease": "shop/web"},
-                "etcd": {"endpoints": self.etcd.url},
-                "vrrp": {"id": 51, "interface": "vrrp", "interval": "1s"},
+                "raft": {"members": members, "timing": {"heartbeat": "500ms", "promise": "5s"}},
+                "k8s": {
+                    "kubeconfig": str(self.api.kubeconfig),
+                    "lease": "shop/web",
+                    "leaseDuration": "30s",
+                    "renewDeadline": "20s",
+                },
+                "etcd": {"endpoints": self.etcd.url, "ttl": "30s"},
+                "vrrp": {"id": 51, "interface": "vrrp", "interval": "2s", "members": [{"name": it} for it in NODES]},
                 "anycast": {"lease": "60s"},
             },
             announcers={"bgp": {"asn": NODE_AS, "peers": peers, "watchdog": "60s"}},
-            groups={it: {"election": it, "healthCheck": {**check, "port": CHECK_PORT}} for it in VIPS},
+            groups={
+                it: {"election": it, **({} if it == "anycast" else at_n1), "healthCheck": own_check} for it in VIPS
+            },
             virtualIPs=[{"name": it, "address": address, "group": it, **routed} for it, address in VIPS.items()],
             loadBalancers=[
-                {"name": f"{it}-{port}", "port": port, "bindTo": [it], **balancer}
+                {"name": f"{it}-{port}", "port": port, "proxy": "tcp", "bindTo": [it], **balancer}
                 for it in VIPS
-                for port in {80, self.port}
-            ],
-            sources=self.edits[name],
+                for port in ports
+            ]
+            + [*balancers],
+            sources=sources or {},
         )
 
     def listen(self, name, port, address="127.0.0.1"):
@@ -150,7 +190,9 @@ class Site:
     def wait_until_well(self):
         def is_well():
             rows = [it for node in self.nodes.values() for it in node.status().get("groups", ())]
-            is_held = [it["fitness"] for it in rows] == [100] * 15 and len(self.tenures()) == 4
+            is_held = [it["fitness"] for it in rows] == [100] * 15 and [
+                name for name, _ in self.tenures().values()
+            ] == ["n1"] * 4
             return is_held and all("" not in self.ask(it) for it in VIPS)
 
         self.wait_for(is_well, 90, lambda: [it.status().get("problem_details") for it in self.nodes.values()])
@@ -192,16 +234,11 @@ def lose_router(site, names):
 
 
 def take_port(site, names):
-    def set_port(port):
-        site.port = port
-        for name in NODES:
-            site.configure(name)
-
     for name in names:
         site.listen(name, 81, "0.0.0.0")
-    set_port(81)
-    yield
-    set_port(80)
+    site.port = 81
+    yield from edit(site, NODES, ports=(80, 81))
+    site.port = 80
     for name in names:
         site.close(name, 81)
 
@@ -218,28 +255,26 @@ def protect_state(site, names):
         mount(name, "-o", "remount,bind,rw")
 
 
-def add_source(section):
-    def add(site, names):
-        for name in names:
-            site.edits[name] = {"more": section(site)}
-            site.configure(name)
-        yield
-        for name in names:
-            site.edits[name] = {}
-            site.configure(name)
-
-    return add
-
-
-def silent_cluster(site):
-    """A source whose API server is a closed port of the node itself."""
+def add_silent_source(site, names):
+    """Its API server is a closed port of the node itself."""
     kubeconfig = site.folder / "silent"
     kubeconfig.write_text(site.api.kubeconfig.read_text().replace(str(ADDRESS), "127.0.0.1"))
-    return {"type": "k8s", "mode": "services", "kubeconfig": str(kubeconfig), "election": "raft"}
+    source = {"type": "k8s", "mode": "services", "kubeconfig": str(kubeconfig), "election": "raft"}
+    yield from edit(site, names, sources={"more": source})
 
 
-def missing_cluster(site):
-    return {**silent_cluster(site), "kubeconfig": str(site.folder / "missing")}
+def add_broken_proxy(site, names):
+    balancer = {"name": "more", "type": "tcp", "proxy": "broken", "port": 90, "bindTo": "all"}
+    yield from edit(site, names, balancers=[{**balancer, "backends": [{"address": "127.0.0.1", "port": BACKEND_PORT}]}])
+
+
+def edit(site, names, **more):
+    """An edit reaches the nodes one after the other, so the holder gets it last, and is rid of it first."""
+    for name in reversed(names):
+        site.configure(name, **more)
+    yield
+    for name in names:
+        site.configure(name)
 
 
 #: The faults that show each kind of problem, or why the kind has none.
@@ -248,8 +283,8 @@ TABLE = {
     ProblemKind.VIP_FAILED: [lose_link, lose_router],
     ProblemKind.LISTENER_FAILED: [take_port],
     ProblemKind.BACKEND_DOWN: [lose_backends],
-    ProblemKind.SOURCE_UNREAD: [add_source(silent_cluster)],
-    ProblemKind.SERVICE_CLOSED: [add_source(missing_cluster)],
+    ProblemKind.SOURCE_UNREAD: [add_silent_source],
+    ProblemKind.SERVICE_CLOSED: [add_broken_proxy],
     ProblemKind.NO_MAJORITY: "the node loses its lease, so the election replaces it without any fitness",
     ProblemKind.ELECTION_WAITS: "as without a majority",
     ProblemKind.CONFIG_REFUSED: "the node serves by the configuration before",
@@ -295,12 +330,29 @@ def test_group_moves_for_a_fault_of_one_node_not_of_all(site, kind, fault):
     time.sleep(RISE_SECONDS)  # noqa: TID251
     assert site.tenures() == before
 
-    holders = sorted({name for name, _ in before.values()})
-    for spoilt in (holders[:2], holders[2:]) if holders[2:] else (holders,):  # one node stays well
-        for _ in fault(site, spoilt):
+    def left_behind():
+        return [it for it in VIPS if site.ask(it, 30 if it == "anycast" else 1) & {"", "n1"}]
 
-            def left_behind(spoilt=spoilt):
-                return [it for it in VIPS if site.ask(it, 30 if it == "anycast" else 1) & {"", *spoilt}]
+    for _ in fault(site, ["n1"]):
+        site.wait_for(lambda: not left_behind(), explain=lambda: (left_behind(), site.tenures()))
 
-            site.wait_for(lambda: not left_behind(), explain=lambda: json.dumps([left_behind(), site.tenures()]))
+
+@thorough
+@pytest.mark.netns
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
+    with ExitStack() as stack:
+        site, single = Site(tmp_path, stack, when_unfit="withdraw"), [it for it in VIPS if it != "anycast"]
         site.wait_until_well()
+        for name in NODES:
+            site.close(name, CHECK_PORT)
+        site.wait_for(lambda: site.router.routes().keys() == {VIPS["anycast"]} and not site.tenures())
+        taken = [node.daemon.log.read_text().count("announced vip=") for node in site.nodes.values()]
+        time.sleep(FAULT_SECONDS)  # noqa: TID251 -- every node stands again meanwhile
+        assert [node.daemon.log.read_text().count("announced vip=") for node in site.nodes.values()] == taken
+        assert "holds none of the group" in str(site.nodes["n1"].status()["problem_details"])
+
+        site.listen("n3", CHECK_PORT)
+        site.wait_for(lambda: all(site.ask(it) == {"n3"} for it in single), explain=site.tenures)
+        site.wait_for(lambda: {it["holder"] for it in site.nodes["n1"].status()["vips"]} >= {"n3"})

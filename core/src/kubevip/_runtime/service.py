@@ -40,7 +40,7 @@ class ServiceTask:
 
     `settled` is set when the service opened, failed for the first time or ended; `refused` is the error if trying again
     cannot help. `inside(service)` runs while the service is open; by default the task only waits.
-    `report_failure(reason)` is called after each failure, and with "" after them; `failure` keeps that reason until the service is open.
+    `report_failure(reason)` is called after each failure, and with "" after the last; `failure` keeps the reason.
     """
 
     def __init__(
