@@ -22,6 +22,7 @@ loadBalancers:
     type: http
     port: 8008
     path: /primary
+    expectHealthy: 1         # the replicas do not pass, which is no problem
     interval: 1s
     closeConnections: true   # clients of a former primary connect again, and get the new one
 - name: replicas
@@ -32,5 +33,5 @@ loadBalancers:
   - {address: 192.168.0.81, port: 5432}
   - {address: 192.168.0.82, port: 5432}
   - {address: 192.168.0.83, port: 5432}
-  healthCheck: {type: http, port: 8008, path: /replica, interval: 1s, closeConnections: true}
+  healthCheck: {type: http, port: 8008, path: /replica, expectHealthy: 2, interval: 1s, closeConnections: true}
   tcp: {balance: leastConnections}

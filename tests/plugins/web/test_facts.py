@@ -27,6 +27,21 @@ def seen(said: Any, *others: Report, words: str = "", history: History | None = 
     return overview(said, report_of(said, past), others, past.led, past.takeovers, Filter(words=words))
 
 
+def test_replicas_are_no_problem_beside_an_expected_primary() -> None:
+    def with_primary(**state: Any) -> Any:
+        backends = [backend("a:1", **state), backend("b:1", **DOWN), backend("c:1", weight=0)]
+        return status(listeners=[listener(0, backends, expect_healthy=1)])
+
+    page = seen(with_primary())
+    assert (page.problems, page.backends_up, page.backends, degraded(with_primary())) == ((), 1, 1, [])
+    assert [(it.up, it.count) for it in page.balancers.rows] == [(1, 1)]
+    assert [it.is_urgent for it in seen(with_primary(**DOWN)).problems] == [True]
+
+
+def test_backup_names_the_holder_that_it_cannot_ask() -> None:
+    assert seen(status(elections=[], vips=[vip(holder="lb1", is_held=False)])).unknown_holders == ("lb1",)
+
+
 # Problems
 
 TROUBLES: dict[str, dict[str, Any]] = {

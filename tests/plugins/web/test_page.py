@@ -134,7 +134,7 @@ def test_page_shows_requests_and_drained_backends() -> None:
     backends = [backend(requests=requests), backend("192.0.2.22:80", weight=0, **DOWN)]
     text = Text(shown(status(listeners=[listener(0, backends, requests=requests)]))).text
     assert text.count("1,200 requests (2xx: 1,197, 5xx: 3), 12 ms on average") == 2
-    assert "192.0.2.22:80 (drained)" in text
+    assert "192.0.2.22:80 drained" in text
     assert "1 problem" not in text
 
 

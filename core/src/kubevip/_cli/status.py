@@ -154,7 +154,7 @@ def _listeners(status: Status) -> Iterator[list[str]]:
     yield ["LISTENER", "ON", "PROXY", "CONNS", "BACKENDS"]
     for it in status.listeners:
         connections = f"{it.connections}" + (f" ({it.waiting} waiting)" if it.waiting else "")
-        count = f"{sum(backend.is_up for backend in it.backends)}/{len(it.backends)}" if it.backends else "-"
+        count = "{}/{}".format(*it.count_backends()) if it.backends else "-"
         down = "; ".join((*describe_down_backends(it, status.time).values(), *_drained_backends(it)))
         yield _cells(
             it.name, it.on, it.proxy, connections if it.is_listening else "closed", f"{count}  {down}".rstrip()

@@ -67,6 +67,8 @@ class BackendCheck:
     """Good answers in a row after which a backend that was down is used again."""
     fall: int = 3
     """Bad answers in a row after which a backend is down. The first answer after a start counts by itself."""
+    expect_healthy: int | None = None
+    """How many backends pass when all is well, such as 1 for a primary; the others are no problem. None: all."""
 
     @property
     def statuses(self) -> tuple[int, int]:
@@ -107,6 +109,8 @@ class BackendCheck:
         for key, count in (("rise", self.rise), ("fall", self.fall)):
             if not 1 <= count <= 100:
                 problems.append(f"expected {key} of 1-100, got {count}")
+        if self.expect_healthy is not None and self.expect_healthy < 1:
+            problems.append(f"expected expectHealthy of at least 1, got {self.expect_healthy}")
         if problems:
             raise ValueError("; ".join(problems))
 

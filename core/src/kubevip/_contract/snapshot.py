@@ -54,6 +54,7 @@ class ListenerStatus:
     proxy: str
     is_listening: bool = False
     health: ListenerHealth = ListenerHealth()
+    expect_healthy: int | None = None
 
 
 @frozen(kw_only=True)

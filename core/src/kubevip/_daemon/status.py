@@ -158,6 +158,7 @@ def _listener(listener: ListenerStatus) -> rows.ListenerRow:
             rows.RouteRow(it.name, it.backends, it.backends_up, _requests(it.requests)) for it in health.routes
         ),
         warning=health.warning,
+        expect_healthy=listener.expect_healthy,
     )
 
 

@@ -295,6 +295,13 @@ class ListenerTask:
             self._forget()  # the address is on another node, and the listener is ready
             return
         self._store.listeners[self._balancer.name, self._on] = ListenerStatus(
-            name=self._balancer.name, on=self._on, proxy=self._balancer.proxy, is_listening=is_listening, health=health
+            name=self._balancer.name,
+            on=self._on,
+            proxy=self._balancer.proxy,
+            is_listening=is_listening,
+            health=health,
+            expect_healthy=check.expect_healthy
+            if isinstance(check := self._balancer.health_check, BackendCheck)
+            else None,
         )
         self._store.touch()

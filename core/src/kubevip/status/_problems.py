@@ -177,13 +177,13 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
             yield ProblemDetail(
                 ProblemKind.ROUTE_DOWN, (listener.name, *dark), message, consequence, remedy, is_urgent=True
             )
-        if down := describe_down_backends(listener, status.time):
-            used = sum(it.weight != 0 for it in listener.backends)
+        up, wanted = listener.count_backends()
+        if up < wanted:
+            down = describe_down_backends(listener, status.time)
             message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"
-            is_dark = len(down) == used
-            served = f"{used - len(down):,} of {used:,} backends serve the clients meanwhile"
+            is_dark, served = not up, f"{up:,} of {wanted:,} backends serve the clients meanwhile"
             consequence = "clients get no answer until a backend is up" if is_dark else served
-            remedy = "start the backend, or take it out of the load balancer"
+            remedy = "start the backend, or take it out; if only some are to pass, set expectHealthy in the check"
             yield ProblemDetail(ProblemKind.BACKEND_DOWN, tuple(down), message, consequence, remedy, is_urgent=is_dark)
 
 

@@ -190,6 +190,12 @@ class ListenerRow(NamedTuple):
     backends: tuple[BackendRow, ...] = ()
     routes: tuple[RouteRow, ...] = ()
     warning: str = ""  #: a fault that no client notices yet, such as a broken file
+    expect_healthy: int | None = None  #: how many backends pass their check when all is well; null: all
+
+    def count_backends(self) -> tuple[int, int]:
+        """Return how many backends are up, and how many should be. Drained ones count for neither."""
+        used = [it.is_up for it in self.backends if it.weight != 0]
+        return sum(used), max(min(self.expect_healthy or len(used), len(used)), sum(used))
 
 
 class PeerRow(NamedTuple):

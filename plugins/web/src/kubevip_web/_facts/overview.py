@@ -78,6 +78,8 @@ class Overview:
     watched_since: float
     parts: Sequence[ServiceRow]
     silent: tuple[str, ...]
+    unknown_holders: tuple[str, ...] = ()
+    """The holders of which the election tells only the name, as VRRP does, and whose pages sent no report."""
 
 
 def overview(
@@ -101,11 +103,10 @@ def overview(
         for report in reports
         for place, it in enumerate(report.listeners)
     ]
-    backends: dict[tuple[str, str], bool] = {}
+    counts: dict[str, tuple[int, int]] = {}  # of each load balancer, as on the node that misses the most backends
     for _, listener, _ in listening:
-        for it in listener.backends:
-            key = listener.name, it.name
-            backends[key] = backends.get(key, True) and it.is_up
+        found = listener.count_backends()
+        counts[listener.name] = max(counts.get(listener.name, found), found, key=lambda it: it[1] - it[0])
     unheld = problems_of(Status(vips=vips, groups=status.groups))
     shared = {it.name for it in status.groups if it.has_many_holders}
     heard = {it.node for it in reports}
@@ -136,8 +137,8 @@ def overview(
             _is_listener_troubled,
             lambda it, count: _balancer(it, row_filter, count),
         ),
-        backends=len(backends),
-        backends_up=sum(backends.values()),
+        backends=sum(wanted for _, wanted in counts.values()),
+        backends_up=sum(up for up, _ in counts.values()),
         connections=(
             *_sum([it.connections for it in reports]),
             sum(it.connections for _, it, _ in listening),
@@ -147,6 +148,7 @@ def overview(
         watched_since=own.began_at,
         parts=(*status.services, *status.agents),
         silent=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in heard)),
+        unknown_holders=tuple(sorted({it.holder for it in vips if it.holder} - heard - {it.name for it in members})),
     )
 
 
@@ -198,7 +200,8 @@ def _listener_texts(listening: Listening) -> Sequence[str]:
 
 def _is_listener_troubled(listening: Listening) -> bool:
     _, listener, _ = listening
-    return bool(listener.problem) or not all(it.is_up for it in listener.backends)
+    up, wanted = listener.count_backends()
+    return bool(listener.problem) or up < wanted
 
 
 def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:

@@ -36,7 +36,7 @@ class Address:
 
 @frozen(kw_only=True)
 class Balancer:
-    """A load balancer as it listens on a node; `servers` are the shown backends, the down ones first."""
+    """A load balancer as it listens on a node; `servers` are the shown backends; `up` of `count` should be up."""
 
     node: str
     listener: ListenerRow
@@ -74,8 +74,9 @@ def address(vip: VipRow, led: Led | None, node: str) -> Address:
 def balancer(
     node: str, listener: ListenerRow, samples: Sequence[int], fits: Callable[..., bool], most: int
 ) -> Balancer:
-    """Read a listener of `node`, with at most so many of its backends, the down ones first."""
+    """Read a listener of `node`, with at most so many of its backends; if too few are up, the down ones first."""
     servers = listener.backends
     wanted = [it for it in servers if fits(listener.name, listener.on, it.name)] or servers
-    shown, up = sorted(wanted, key=lambda it: it.is_up)[:most], sum(it.is_up for it in servers)
-    return Balancer(node=node, listener=listener, samples=samples, servers=shown, up=up, count=len(servers))
+    up, count = listener.count_backends()
+    shown = sorted(wanted, key=lambda it: it.is_up == (up < count))[:most]
+    return Balancer(node=node, listener=listener, samples=samples, servers=shown, up=up, count=count)

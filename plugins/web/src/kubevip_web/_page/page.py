@@ -35,6 +35,8 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
     urgent = sum(it.is_urgent for it in seen.problems)
     state = "bad" if urgent else "warn" if seen.problems else "good"
     verdict = _number(len(seen.problems), "problem") if seen.problems else "All is well"
+    if seen.unknown_holders and not seen.problems:
+        verdict = f"No problem here; ask the holder, {' or '.join(seen.unknown_holders[:3])}"
     yield "<!DOCTYPE html>\n<html lang=en>"
     reload = element("noscript", element("meta", http_equiv="refresh", content=RELOAD_SECONDS))
     live = element("script", src=assets["live.js"], defer=True)
@@ -43,7 +45,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
     yield element("a", "Skip to the content", href="#verdict", class_="skip")
     yield _header(seen)
     yield "<main>"
-    is_sure = seen.problems or not seen.silent
+    is_sure = seen.problems or seen.unknown_holders or not seen.silent
     yield _verdict(seen, verdict if is_sure else f"{verdict}, as far as {seen.node} knows", state)
     yield _problems(seen.problems, seen.node)
     yield _graphs(seen)

@@ -148,26 +148,30 @@ def _requests(requests: RequestsRow | None) -> Markup | None:
 
 
 def _servers(balancer: Balancer, now: float) -> Markup | None:
-    if not balancer.count:
+    if not balancer.servers:
         return None
-    kind = "good" if balancer.up == balancer.count else "warn" if balancer.up else "bad"
-    more = balancer.count - len(balancer.servers)
+    kind = "bad" if not balancer.up else "good" if balancer.up == balancer.count else "warn"
+    more = len(balancer.listener.backends) - len(balancer.servers)
     return join(
         badge(f"{balancer.up:,} of {balancer.count:,} up", kind),
         element(
             "ul",
-            *(_server(it, now) for it in balancer.servers),
+            *(_server(it, now, is_expected=kind == "good") for it in balancer.servers),
             element("li", f"and {more:,} more", class_="more") if more else None,
             class_="servers",
         ),
     )
 
 
-def _server(backend: BackendRow, now: float) -> Markup:
-    name = backend.name + (" (drained)" if backend.weight == 0 else "")
-    requests, since, reason = _requests(backend.requests), backend.since, backend.reason
+def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
+    """Return the line of a backend; `is_expected`: enough others are up, so that it may be down."""
+    name, requests, since, reason = backend.name, _requests(backend.requests), backend.since, backend.reason
+    if backend.weight == 0:
+        return element("li", f"{name} drained", requests, class_="quiet")
     if backend.is_up:
         return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
+    if is_expected:
+        return element("li", f"{name} not in use", requests, class_="quiet", title=reason)
     how_long = f" {span(now - since)}" if since is not None else ""
     why = f": {reason}" if reason else ""
     return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
