@@ -87,6 +87,7 @@ core:
     healthCheck.rise: 1
     healthCheck.fall: 2
     healthCheck.closeConnections: true
+    healthCheck.expectHealthy: 1
     healthCheck.port: 8081
     healthCheck.send: "GET / HTTP/1.1\r\n\r\n"
     healthCheck.expect: "200"

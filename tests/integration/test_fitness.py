@@ -293,6 +293,8 @@ TABLE = {
     ProblemKind.ELECTION_WARNING: "the node serves",
     ProblemKind.SERVICE_PROBLEM: "the service runs; one that cannot serve reports that for its addresses or listeners",
     ProblemKind.VIP_DEGRADED: "only a holder can find it, so no other node is known to do better",
+    ProblemKind.LISTENER_AT_RISK: "the node serves",
+    ProblemKind.ROUTE_DOWN: "the port serves its other routes; it counts when no backend at all answers",
     ProblemKind.VIP_WARNING: "the node serves",
     ProblemKind.VIP_UNHELD: "a result of the other kinds",
     ProblemKind.MEMBER_SILENT: "about another node",

@@ -101,3 +101,15 @@ async def test_standby_refuses_a_port_that_was_taken_meanwhile(server: Server, w
             standby.listen(_tenure())
             standby.relay()
             _is_served(listener, server)
+
+
+async def test_standby_notices_a_program_that_takes_its_port(proxy: Proxy, server: Server) -> None:
+    listener = _listener(server)
+
+    async def stand_by_beside_another() -> None:
+        async with _stand_by(proxy, listener):
+            with socket.create_server((str(listener.address), listener.port)):
+                await sleep(PATIENCE_SECONDS)
+
+    with pytest.raises(ProxyError, match="another process has begun to listen"):
+        await stand_by_beside_another()

@@ -48,6 +48,10 @@ class StandbyListener:
         self._drain_seconds = 0.0
         self._reported = ListenerHealth()
 
+    def is_idle(self) -> bool:
+        """Return whether no worker uses the sockets."""
+        return self._served is None and not self._leaving
+
     def edit(self, listener: Listener) -> bool:
         """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
         return self._setup.edit(listener)
@@ -132,7 +136,9 @@ async def stand_by(
     try:
         setup.enter()
         standby.report_failure()
-        yield standby
+        what = f"load balancer {listener.name!r} on {show_place(listener.address, listener.port)}"
+        with pool.reserved_ports.watching(sockets[0], standby.is_idle, what):
+            yield standby
     finally:
         del pool.on_failure[standby]
         setup.leave()

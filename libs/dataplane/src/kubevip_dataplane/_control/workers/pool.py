@@ -13,6 +13,7 @@ from kubevip import Backoff, Handover, Latest
 from kubevip.errors import ProxyError
 from kubevip_dataplane._control.files import Files
 from kubevip_dataplane._control.names import Names
+from kubevip_dataplane._control.reserved_ports import ReservedPorts
 from kubevip_dataplane._control.troubles import TroubleLog
 from kubevip_dataplane._control.workers.link import Link, LinkError
 from kubevip_dataplane._control.workers.predecessors import Predecessors
@@ -216,6 +217,7 @@ class WorkerPool:
         self.predecessors = Predecessors(before)
         self.names, self.troubles = Names(state_dir), TroubleLog()
         inherited: Message = {} if before is None else dict(before.state)
+        self.reserved_ports = ReservedPorts()
         self.files = Files(inherited.get("pem"))
         self.workers = tuple(Worker(self, index) for index in range(count))
         self.hosted: dict[str, HostedListener] = {}
@@ -315,6 +317,7 @@ async def open_pool(
             await tg.start(worker.run)
         tg.start_soon(pool.names.run)
         tg.start_soon(pool.files.run)
+        tg.start_soon(pool.reserved_ports.run)
         tg.start_soon(pool.troubles.run)
         tg.start_soon(pool.predecessors.run)
         try:
