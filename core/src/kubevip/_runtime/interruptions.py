@@ -29,6 +29,7 @@ _EFFECTS: dict[object, str] = {
 #: The keys that a file spells differently from the core's values; "": the value has no key of its own.
 _SPELLINGS = {"protocol": "type", "announcers": "announce", "drainSeconds": "drain", "failBackSeconds": "failBack"}
 _SPELLINGS |= {"prefixLength": "address", "upgradeDrainSeconds": "drain", "backends": "", "hasManyHolders": ""}
+_SPELLINGS |= {"withdrawsWhenUnfit": "whenUnfit"}
 
 Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
 
