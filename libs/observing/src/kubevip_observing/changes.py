@@ -112,12 +112,19 @@ class GroupChanges:
     """An observer that awaits `deliver(change)` for one change after the other; `deliver` raises `DeliveryError`.
 
     :param groups: the groups of interest; empty: all.
+    :param is_busy: whether work of an earlier delivery goes on, which an upgrade would cut.
     """
 
     def __init__(
-        self, host: kubevip.Host, deliver: Callable[[Change], Awaitable[None]], *, name: str, groups: Collection[str]
+        self,
+        host: kubevip.Host,
+        deliver: Callable[[Change], Awaitable[None]],
+        *,
+        name: str,
+        groups: Collection[str],
+        is_busy: Callable[[], bool] = bool,
     ) -> None:
-        self._host, self._deliver, self._groups = host, deliver, groups
+        self._host, self._deliver, self._groups, self._is_busy = host, deliver, groups, is_busy
         self._logger = logging.getLogger(f"kubevip.{name}")
         before: Mapping[str, object] = host.handed_over.state if host.handed_over is not None else {}
         self._known = {name: _restore(part(before, name)) for name in before}
@@ -142,7 +149,7 @@ class GroupChanges:
         """Pass on the delivered states, so that an upgrade repeats none; see `kubevip.abc.SupportsHandover`."""
 
         def describe() -> Handover:
-            if self._waiting or self._is_delivering:
+            if self._waiting or self._is_delivering or self._is_busy():
                 raise BlockingIOError("a hook is running")
             return Handover(state={name: asdict(state) for name, state in self._known.items()})
 

@@ -72,12 +72,22 @@ class HookConfig:
     """Runs when this node can hold a group's addresses again."""
     on_stopped: Words = field(default=(), validator=_check_command)
     """Runs when kubevip stops, or the group has left the configuration."""
-    arguments: Literal["none", "keepalived"] = "none"
-    """With "keepalived", `command` is called as keepalived calls `notify`."""
+    on_master: Words = field(default=(), validator=_check_command)
+    """Runs when keepalived's state would become MASTER: this node holds the group."""
+    on_backup: Words = field(default=(), validator=_check_command)
+    """Runs when that state would become BACKUP: this node could hold the group, and does not."""
+    on_fault: Words = field(default=(), validator=_check_command)
+    """Runs when that state would become FAULT: this node is unfit, and does not hold the group."""
+    arguments: Literal["none", "keepalived", "keepalived-group"] = "none"
+    """Call `command` as keepalived calls the `notify` of an instance, or of a sync group."""
+    called_as: str = ""
+    """The name that `command` then gets; empty: that of the group."""
     groups: tuple[str, ...] = ()
     """The groups of interest; empty: all."""
     timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
-    """How long each command may take before it is killed."""
+    """How long the next command waits for this one."""
+    when_late: Literal["kill", "continue"] = "kill"
+    """What happens to a command after `timeout`: it is killed, or it goes on beside the next."""
     environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
     """As in `CheckConfig`."""
     privileged: bool = False
@@ -86,13 +96,14 @@ class HookConfig:
     def __attrs_post_init__(self) -> None:
         if not self.commands:
             raise ValueError("expected command, or one of onStarted, onGained, onLost, onUnfit, onFit, onStopped")
+        _check_command(None, None, ("true", self.called_as))
         if self.arguments != "none" and not self.command:
             raise ValueError("arguments: also set command, which gets them")
 
     @property
     def commands(self) -> Mapping[str, Words]:
         """The commands that are set, by their keys."""
-        events = ("started", "gained", "lost", "unfit", "fit", "stopped")
+        events = ("started", "gained", "lost", "unfit", "fit", "stopped", "master", "backup", "fault")
         found = {f"on{event.title()}": getattr(self, f"on_{event}") for event in events} | {"command": self.command}
         return {key: words for key, words in found.items() if words}
 

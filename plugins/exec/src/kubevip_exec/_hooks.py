@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import logging
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from anyio import CancelScope, Event, Semaphore, create_task_group, current_time, move_on_after
+
+from kubevip.status import number, rows, text
 from kubevip_exec._commands import make_environment, run_command
 from kubevip_exec._programs import CommandError
 from kubevip_observing.changes import DeliveryError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+
+    from anyio.abc import TaskGroup
 
     from kubevip import Host
     from kubevip_exec._config import HookConfig, Words
@@ -18,13 +24,36 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.exec")
 
+#: So many late commands of one observer go on at a time; then the next one waits.
+MOST_LATE = 64
+
+#: When the observer has closed, late commands are killed after this time. The keeper gives a whole stop 10 s.
+LAST_SECONDS = 3.0
+
 
 class Hooks:
     """The commands of one observer."""
 
     def __init__(self, config: HookConfig, host: Host) -> None:
         self._config, self._host = config, host
+        self._late: TaskGroup | None = None
+        self._room, self._running = Semaphore(MOST_LATE), set[CancelScope]()
         self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script got
+        self._priorities: dict[str, int] = {}
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Let late commands go on while the body runs, and for `LAST_SECONDS` after it."""
+        async with create_task_group() as self._late:
+            try:
+                yield
+            finally:
+                for scope in self._running:
+                    scope.deadline = current_time() + LAST_SECONDS
+
+    def is_busy(self) -> bool:
+        """Return whether a late command still runs."""
+        return bool(self._running)
 
     async def deliver(self, change: Change) -> None:
         """Run the commands for `change`, the second one even if the first fails.
@@ -41,30 +70,87 @@ class Hooks:
             reason=change.state.reason,
         )
         failures: list[str] = []
-        for words in self._commands_for(change):
+        async for words in self._commands_for(change):
             logger.info("running program=%s event=%s group=%s", words[0], change.event, change.group)
             try:
-                await run_command(words, environment, self._config.timeout, is_privileged=self._config.privileged)
+                await self._run(words, environment)
             except CommandError as error:
                 failures.append(str(error))
         if failures:
             raise DeliveryError("; ".join(failures))
 
-    def _commands_for(self, change: Change) -> Iterator[Words]:
-        if words := self._config.commands.get(f"on{change.event.title()}"):
-            yield words
-        if self._config.arguments == "keepalived":
-            if (state := keepalived_state(change)) != self._states.get(change.group):
-                self._states[change.group] = state
-                yield (*self._config.command, "INSTANCE", change.group, state, str(change.state.fitness))
-        elif self._config.command:
-            yield self._config.command
+    async def _run(self, words: Words, environment: Mapping[str, str]) -> None:
+        """Run a command until it ends or is late.
+
+        :raises CommandError: when it fails by then; a later failure is only logged.
+        """
+        config = self._config
+        if config.when_late == "kill" or self._late is None:
+            return await run_command(words, environment, config.timeout, is_privileged=config.privileged)
+        ended, failures = Event(), list[CommandError]()
+        scope = CancelScope(shield=True)  # the command for a stop begins when all else is cancelled
+
+        async def run_to_its_end() -> None:
+            try:
+                with scope:
+                    await run_command(words, environment, None, is_privileged=config.privileged)
+            except CommandError as error:
+                failures.append(error)
+                if waiting.cancelled_caught:
+                    logger.error("%s", error)
+            finally:
+                self._running.remove(scope)
+                self._room.release()
+                ended.set()
+
+        await self._room.acquire()
+        self._running.add(scope)
+        self._late.start_soon(run_to_its_end)
+        with move_on_after(config.timeout) as waiting:
+            await ended.wait()
+        if failures:
+            raise failures[0]
+        return None
+
+    async def _commands_for(self, change: Change) -> AsyncIterator[Words]:
+        config, state = self._config, keepalived_state(change)
+        is_new_state = state is not None and state != self._states.get(change.group)
+        for name in (change.event, state) if is_new_state else (change.event,):
+            if words := config.commands.get(f"on{str(name).title()}"):
+                yield words
+        if state is not None:
+            self._states[change.group] = state
+        if config.command and config.arguments == "none":
+            yield config.command
+        elif config.command and state is not None and is_new_state:
+            is_group = config.arguments == "keepalived-group"
+            priority = 0 if is_group else await self._read_priority(change)
+            yield (
+                *config.command,
+                "GROUP" if is_group else "INSTANCE",
+                config.called_as or change.group,
+                state,
+                f"{priority}",
+            )
+
+    async def _read_priority(self, change: Change) -> int:
+        """Return the group's priority by VRRP, as it was last known; under another election, the node's fitness."""
+        for election in rows(await self._host.status(), "elections"):
+            for router in rows(election, "routers"):
+                if text(router, "group") == change.group and (found := number(router, "effective_priority")):
+                    self._priorities[change.group] = int(found)
+        return self._priorities.get(change.group, change.state.fitness)
 
 
-def keepalived_state(change: Change) -> str:
-    """Return keepalived's word for the state after `change`. An unfit holder stays MASTER while it holds."""
+def keepalived_state(change: Change) -> str | None:
+    """Return keepalived's word for the state after `change`; None on the way from MASTER to STOP, which has no step.
+
+    An unfit holder stays MASTER while it holds.
+    """
     if change.event == "stopped":
         return "STOP"
+    if not change.state.is_standing:
+        return None
     if change.state.is_held:
         return "MASTER"
     return "BACKUP" if change.state.fitness else "FAULT"

@@ -29,8 +29,9 @@ async def open_hooks(config: HookConfig, host: Host) -> AsyncGenerator[Observer]
     from kubevip_exec._hooks import Hooks
     from kubevip_observing.changes import GroupChanges
 
-    changes = GroupChanges(host, Hooks(config, host).deliver, name="exec", groups=config.groups)
-    async with changes.running():
+    hooks = Hooks(config, host)
+    changes = GroupChanges(host, hooks.deliver, name="exec", groups=config.groups, is_busy=hooks.is_busy)
+    async with hooks.running(), changes.running():
         yield changes
 
 
