@@ -84,7 +84,7 @@ class VrrpConfig:
     unicast: bool = False
     """Send to the addresses of `members`, not by multicast."""
     version: int = 3
-    """2 or 3. keepalived speaks 2 over IPv4 by default."""
+    """2 or 3. keepalived speaks 2 over IPv4 by default. Of several routers, those of IPv6 always speak 3."""
     interval: Duration | None = None
     """Between adverts; a lost holder is replaced after three to four. None: 100 ms, or 1 s with version 2."""
     password: str = field(default="", repr=False)

@@ -35,8 +35,10 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
     for index, router in enumerate(config.all_routers):
         path, vips = ("routers", index) if config.routers else (), _vips_of(router, outlook)
         listed = list_addresses(router, config, vips, outlook.machine)
-        if config.version == 2 and listed and listed[0].version == 6:
+        if config.version == 2 and listed and listed[0].version == 6 and not config.routers:
             problems.append(_problem("version 2 has no IPv6; use version 3", "version"))
+        if listed and listed[0].version == 6 and config.interval_seconds > 40:
+            problems.append(_problem("IPv6 needs version 3, whose interval is 40 s at most", "interval"))
         if unknown := {it.packed for it in router.addresses} - {it.address.packed for it in vips}:
             stranger = next(it for it in router.addresses if it.packed in unknown)
             problems.append(

@@ -85,15 +85,16 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
 
 
 def make_advert(router: RouterConfig, config: VrrpConfig, listed: Sequence[IPAddress], password: bytes) -> Advert:
-    """Return a router's advert, with priority 0."""
+    """Return a router's advert, with priority 0. Version 2 has no IPv6, so such a router speaks version 3."""
+    is_ipv6 = any(it.version == 6 for it in (*listed, *router.addresses))
     return Advert(
-        version=config.version,
+        version=3 if is_ipv6 else config.version,
         router_id=router.id,
         priority=0,
         interval_seconds=config.interval_seconds,
         addresses=tuple(it.packed for it in listed),
-        authentication=PASS if password else NO_AUTHENTICATION,
-        password=password[:PASSWORD_BYTES],
+        authentication=PASS if password and not is_ipv6 else NO_AUTHENTICATION,
+        password=b"" if is_ipv6 else password[:PASSWORD_BYTES],
         checksum=config.checksum,
     )
 
