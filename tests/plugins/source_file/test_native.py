@@ -468,7 +468,7 @@ def test_health_check_has_defaults_when_only_its_type_is_given() -> None:
         ({}, 'groups.api.healthCheck: missing required key "type"'),
         ({"type": "x", "interval": 2}, "groups.api.healthCheck.interval: expected a duration like 150ms, 5s or 1m30s"),
         ({"type": "x", "interval": "10ms"}, "groups.api.healthCheck: expected an interval of 100ms-1h, got 0.01 s"),
-        ({"type": "x", "timeout": "3s"}, "groups.api.healthCheck: expected a timeout of 10ms up to the interval"),
+        ({"type": "x", "timeout": "2h"}, "groups.api.healthCheck: expected a timeout of 10ms-1h"),
         ({"type": "x", "rise": 0}, "groups.api.healthCheck: expected rise of 1-100, got 0"),
         ({"type": "x", "fall": 101}, "groups.api.healthCheck: expected fall of 1-100, got 101"),
         ([{"type": "x"}, {}], 'groups.api.healthCheck[1]: missing required key "type"'),

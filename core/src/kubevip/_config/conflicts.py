@@ -91,7 +91,8 @@ class Listeners:
 
     def add(self, balancer: LoadBalancer) -> str | None:
         """Add the sockets of `balancer` unless one of them is taken; then return the reason."""
-        addresses = [self._vips[name].socket_address for name in balancer.bind_to] or [balancer.own_address]
+        addresses: list[IPAddress | None] = [self._vips[name].socket_address for name in balancer.bind_to]
+        addresses = addresses or [balancer.own_address]
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
         taken = self._taken.setdefault((transport_of(balancer.protocol), balancer.port), {})
         for address in addresses:

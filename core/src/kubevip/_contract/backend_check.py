@@ -104,8 +104,8 @@ class BackendCheck:
             problems.append(f"expected a status of 200-599, got {str(self.status)[:20]}")
         if not 0.1 <= self.interval <= 3600:
             problems.append(f"expected an interval of 100ms-1h, got {self.interval:g} s")
-        if not 0.01 <= self.timeout <= self.interval:
-            problems.append(f"expected a timeout of 10ms up to the interval, got {self.timeout:g} s")
+        if not 0.01 <= self.timeout <= 3600:
+            problems.append(f"expected a timeout of 10ms-1h, got {self.timeout:g} s")
         for key, count in (("rise", self.rise), ("fall", self.fall)):
             if not 1 <= count <= 100:
                 problems.append(f"expected {key} of 1-100, got {count}")

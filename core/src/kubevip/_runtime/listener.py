@@ -273,7 +273,7 @@ class ListenerTask:
         reason = describe_error(error)
         self._show(is_listening=False, health=ListenerHealth(problem=reason))
         # Other nodes know whether they would fail, too, unless their proxy opens nothing before a takeover.
-        self._count(reason, is_lost=self._address is None or supports(self._proxy.content.value, SupportsStandby))
+        self._count(reason, is_lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
         self.settled.set()
 
     def _count(self, problem: str, level: Level = Level.DEGRADED, *, is_lost: bool = False) -> None:

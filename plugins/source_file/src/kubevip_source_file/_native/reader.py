@@ -360,7 +360,7 @@ class _Reader:
         self, balancer: NativeLoadBalancer, options: Mapping[str, Section], index: int
     ) -> tuple[Backend, ...]:
         found: dict[tuple[str, int], Backend] = {}
-        if not balancer.backends and not any(it.data.get("redirectToHttps") for it in options.values()):
+        if not balancer.backends and not any(_answers_itself(it.data) for it in options.values()):
             self._problem(
                 "backends lists nothing: there is nothing to balance over", "loadBalancers", index, "backends"
             )
@@ -412,3 +412,9 @@ def _has_priorities(file: NativeFile, election: str) -> bool:
     section = file.elections.get(election or next(iter(file.elections), "")) or {}
     entries = [section, *_list_at(section, "members")]
     return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)
+
+
+def _answers_itself(options: Mapping[str, object]) -> bool:
+    """Return whether a load balancer with these options of its proxy has a use without backends."""
+    routes = [cast("Mapping[str, object]", it) for it in _list_at(options, "routes") if isinstance(it, Mapping)]
+    return bool(options.get("redirectToHttps")) or any("answer" in it for it in routes)

@@ -78,8 +78,8 @@ class NativeHealthCheck:
             raise ValueError(f"expected a weight of -253 to 253, got {self.weight}")
         if not 0.1 <= self.interval <= 3600:
             raise ValueError(f"expected an interval of 100ms-1h, got {self.interval:g} s")
-        if self.timeout is not None and not 0.01 <= self.timeout <= self.interval:
-            raise ValueError(f"expected a timeout of 10ms up to the interval, got {self.timeout:g} s")
+        if self.timeout is not None and not 0.01 <= self.timeout <= 3600:
+            raise ValueError(f"expected a timeout of 10ms-1h, got {self.timeout:g} s")
         for key, count in (("rise", self.rise), ("fall", self.fall)):
             if not 1 <= count <= 100:
                 raise ValueError(f"expected {key} of 1-100, got {count}")
