@@ -204,6 +204,35 @@ async def test_script_of_keepalived_runs_for_each_new_state(log, tmp_path):
     assert log.lines == [f"INSTANCE web {it}" for it in ("BACKUP 100", "MASTER 100", "FAULT 0", "STOP 100")]
 
 
+async def test_service_that_a_fault_stopped_is_started_again(log, tmp_path):
+    keys = {f"on{state}": log.command(state) for state in ("Master", "Backup", "Fault")}
+    hooks = Hooks(config(OBSERVER, **keys), make_host(tmp_path))
+    for it in (change("started"), change("unfit", fitness=0), change("fit"), change("gained", is_held=True)):
+        await hooks.deliver(it)
+    await hooks.deliver(change("lost", is_standing=False))  # from MASTER to STOP there is no BACKUP
+    assert log.lines == ["Backup", "Fault", "Backup", "Master"]
+
+
+async def test_script_gets_the_priority_of_vrrp_and_the_name_of_its_instance(log, tmp_path):
+    keys = {"command": log.command("$*"), "arguments": "keepalived", "calledAs": "VI_1"}
+    await Hooks(config(OBSERVER, **keys), make_host(tmp_path)).deliver(change("started", priority=102))
+    assert log.lines == ["INSTANCE VI_1 BACKUP 102"]
+
+
+async def test_late_command_goes_on_beside_the_next(log, tmp_path):
+    late = log.command("began", f"until grep -q next {log.path}; do sleep 0.05; done; echo ended >> {log.path}")
+    keys = {"onStarted": late, "onGained": log.command("next"), "timeout": "100ms", "whenLate": "continue"}
+    hooks = Hooks(config(OBSERVER, **keys), make_host(tmp_path))
+    with fail_after(60):
+        async with hooks.running():
+            await hooks.deliver(change("started"))
+            assert hooks.is_busy()
+            await hooks.deliver(change("gained", is_held=True))
+            while hooks.is_busy():
+                await sleep(0.02)
+    assert sorted(log.lines) == ["began", "ended", "next"]
+
+
 VIPS = [VirtualIP(name=f"v{n}", address=ip_address("10.0.0.0") + n, group="db") for n in range(1000)]
 
 

@@ -17,7 +17,7 @@ from attrs import asdict, evolve, frozen
 
 from kubevip import Handover, in_background
 from kubevip.errors import KubevipError
-from kubevip.status import GroupRow, VipRow, items, number, part, read_status
+from kubevip.status import GroupRow, VipRow, items, number, part, read_status, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
@@ -55,6 +55,8 @@ class GroupState:
     holder: str = ""
     reason: str = ""
     is_standing: bool = True
+    priority: int | None = None
+    """The node's priority, under an election that has routers with priorities."""
 
 
 @frozen(kw_only=True)
@@ -78,6 +80,8 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
     for vip in status.vips:
         vips[vip.group].append(vip)
     groups = {it.name: it for it in status.groups}
+    routers = (router for election in rows(answer, "elections") for router in rows(election, "routers"))
+    priorities = {text(it, "group"): int(found) for it in routers if (found := number(it, "effective_priority"))}
     states: dict[str, GroupState] = {}
     for name, own in vips.items():
         group = groups.get(name) or GroupRow()
@@ -93,6 +97,7 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
             holder=(held.holder if held else other_holder) or "",
             reason=group.problem or (held.why if held else ""),
             is_standing=name in groups,
+            priority=priorities.get(name),
         )
     return states
 
@@ -198,7 +203,7 @@ class GroupChanges:
                 continue
             self._resuming.discard(group)
             if now is not None and now.is_standing:
-                self._known[group] = now
+                now = self._known[group] = evolve(now, priority=now.priority or (before and before.priority))
                 self._add(group, compare(before, now))
             elif before is not None and (now is None or is_last):  # else its candidacy is only being restarted
                 gone = evolve(self._known.pop(group), is_held=False, holder="", reason="", is_standing=False)

@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Semaphore, create_task_group, current_time, move_on_after
 
-from kubevip.status import number, rows, text
 from kubevip_exec._commands import make_environment, run_command
 from kubevip_exec._programs import CommandError
 from kubevip_observing.changes import DeliveryError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+    from collections.abc import AsyncGenerator, Iterator, Mapping
 
     from anyio.abc import TaskGroup
 
@@ -39,7 +38,6 @@ class Hooks:
         self._late: TaskGroup | None = None
         self._room, self._running = Semaphore(MOST_LATE), set[CancelScope]()
         self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script got
-        self._priorities: dict[str, int] = {}
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -70,7 +68,7 @@ class Hooks:
             reason=change.state.reason,
         )
         failures: list[str] = []
-        async for words in self._commands_for(change):
+        for words in self._commands_for(change):
             logger.info("running program=%s event=%s group=%s", words[0], change.event, change.group)
             try:
                 await self._run(words, environment)
@@ -112,7 +110,7 @@ class Hooks:
             raise failures[0]
         return None
 
-    async def _commands_for(self, change: Change) -> AsyncIterator[Words]:
+    def _commands_for(self, change: Change) -> Iterator[Words]:
         config, state = self._config, keepalived_state(change)
         is_new_state = state is not None and state != self._states.get(change.group)
         for name in (change.event, state) if is_new_state else (change.event,):
@@ -124,7 +122,7 @@ class Hooks:
             yield config.command
         elif config.command and state is not None and is_new_state:
             is_group = config.arguments == "keepalived-group"
-            priority = 0 if is_group else await self._read_priority(change)
+            priority = 0 if is_group else change.state.priority or change.state.fitness
             yield (
                 *config.command,
                 "GROUP" if is_group else "INSTANCE",
@@ -132,14 +130,6 @@ class Hooks:
                 state,
                 f"{priority}",
             )
-
-    async def _read_priority(self, change: Change) -> int:
-        """Return the group's priority by VRRP, as it was last known; under another election, the node's fitness."""
-        for election in rows(await self._host.status(), "elections"):
-            for router in rows(election, "routers"):
-                if text(router, "group") == change.group and (found := number(router, "effective_priority")):
-                    self._priorities[change.group] = int(found)
-        return self._priorities.get(change.group, change.state.fitness)
 
 
 def keepalived_state(change: Change) -> str | None:

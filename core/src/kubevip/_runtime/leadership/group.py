@@ -129,6 +129,7 @@ class GroupTask:
                 count_delayed(fitness.delays.value)
                 stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
                 stop_reporting_fitness = fitness.value.follow(self._report_fitness)
+                stop_reporting_weights = fitness.weights.follow(lambda _: self._report_fitness(fitness.value.value))
                 try:
                     for announcer in self._announcers:  # each has removed the leftovers of an earlier process
                         if announcer.content.value is None:
@@ -149,6 +150,7 @@ class GroupTask:
                     stop_following()
                     stop_reporting()
                     stop_reporting_fitness()
+                    stop_reporting_weights()
                     tg.cancel_scope.cancel()
         finally:
             self._report_changes()
