@@ -14,6 +14,7 @@ from kubevip.errors import ConfigError
 from kubevip_import._command import convert
 from kubevip_import._draft import Fate
 from kubevip_import._files import File, read_file
+from kubevip_import._statement import Statement
 from kubevip_import._writing import write_draft
 from kubevip_source_file._text.yaml import read_yaml
 
@@ -106,45 +107,50 @@ def test_instance_gets_what_keepalived_makes_of_its_lines(lines, election, fail_
         ("killall -0 haproxy", {"type": "process", "name": "haproxy"}),
         ("/usr/sbin/pidof nginx", {"type": "process", "name": "nginx"}),
         ("/bin/systemctl is-active --quiet haproxy", {"type": "process", "name": "haproxy"}),
-        ("/etc/check.sh 'a b'", {"type": "exec", "command": ["/etc/check.sh", "a b"]}),
+        ("pgrep ngin", {"type": "exec", "command": ["pgrep", "ngin"]}),
+        ("/etc/check.sh 'a b'", {"type": "exec", "command": ["/etc/check.sh", "a b"], "privileged": True}),
         (
             "ss -l | grep -q :514 &>/dev/null",
-            {"type": "exec", "command": ["bash", "-c", "ss -l | grep -q :514 &>/dev/null"]},
+            {"type": "exec", "command": ["bash", "-c", "ss -l | grep -q :514 &>/dev/null"], "privileged": True},
         ),
     ],
 )
 def test_script_becomes_a_check(script, check) -> None:
     config, lost = run(TRACKED % (script, "weight -20\ninterval 3\ntimeout 10"))
-    assert config["groups"]["web"]["healthCheck"] == [check | {"interval": "3s", "timeout": "3s", "rise": 1, "fall": 1}]
-    assert (config["elections"]["web"]["weight"], lost) == (-20, [])
+    pace = {"interval": "3s", "timeout": "10s", "rise": 1, "fall": 1, "weight": -20}
+    assert (config["groups"]["web"]["healthCheck"], lost) == ([check | pace], [])
 
 
 def test_script_that_would_have_no_effect_is_pointed_out() -> None:
     text = (TRACKED % ("/root/check.sh", "weight 2")).replace("eth0", "eth0\npriority 255")
-    comments = write_draft(convert([File(name="k", text=text)]))
-    assert "hides /root" in comments
-    assert "priority 255 takes no weight" in comments
+    assert "priority 255 takes no weight" in write_draft(convert([File(name="k", text=text)]))
 
 
-def test_check_of_haproxy_goes_with_haproxy_and_its_weight_stays() -> None:
+def test_script_of_another_user_is_not_privileged() -> None:
+    config, _ = run("global_defs {\nscript_user nobody\n}\n" + TRACKED % ("/etc/check.sh", ""))
+    assert "privileged" not in config["groups"]["web"]["healthCheck"][0]
+
+
+def test_check_of_haproxy_goes_with_haproxy_and_counts_as_passed() -> None:
     config, _ = run(TRACKED % ("killall -0 haproxy", "weight 2"), LISTEN % ("", ""))
-    assert ("healthCheck" in config["groups"]["web"], config["elections"]["web"]["weight"]) == (False, 2)
+    assert ("healthCheck" in config["groups"]["web"], config["elections"]["web"]["priority"]) == (False, 102)
 
 
-def test_several_weights_give_the_priority_of_keepalived() -> None:
-    scripts = "vrrp_script a {\nscript /a\nweight 5\n}\nvrrp_script b {\nscript /b\n}\n"
-    config, _ = run(scripts + INSTANCE % "track_script {\na\nb weight 20\n}")
-    assert (config["elections"]["web"]["priority"], config["elections"]["web"]["weight"]) == (125, -20)
+def test_each_script_keeps_its_weight_and_one_without_withdraws() -> None:
+    scripts = "".join(
+        f"vrrp_script {name} {{\nscript /{name}\n{more}\n}}\n"
+        for name, more in zip("abc", ("weight 5", "", ""), strict=True)
+    )
+    group = run(scripts + INSTANCE % "track_script {\na\nb weight -20\nc\n}")[0]["groups"]["web"]
+    assert ([it.get("weight") for it in group["healthCheck"]], group["whenUnfit"]) == ([5, -20, None], "withdraw")
 
 
-def test_comment_explains_a_weighted_script_beside_an_unweighted_one() -> None:
-    scripts = "vrrp_script a {\nscript /a\nweight 2\n}\nvrrp_script b {\nscript /b\n}\n"
-    draft = convert([File(name="k", text=scripts + INSTANCE % "track_script {\na\nb\n}")])
-    election = draft.sections["elections"]["web"]
-    (reason,) = {it.reason for it in draft.remarks if it.text in ("a", "b")}
-    assert (election["priority"], election.get("weight")) == (102, None)
-    assert "there is no `weight`" in reason
-    assert "`priority` includes the positive weights" in reason
+@pytest.mark.parametrize(
+    ("lines", "lost"),
+    [("notify_master /etc/up.sh", "observers.web"), ("track_interface {\neth1\n}", "groups.web.healthCheck")],
+)
+def test_script_of_one_machine_is_lost(lines, lost) -> None:
+    assert lost in run(INSTANCE % lines, INSTANCE % "")[1]
 
 
 def test_files_of_both_machines_become_one() -> None:
@@ -229,6 +235,8 @@ def test_database_checks_are_the_recipes_of_the_manual(option) -> None:
 
 def test_tcp_is_routed_by_server_name() -> None:
     rule = "use_backend git if { req.ssl_sni -i git.example.org } or { req_ssl_sni -m end .apps.example.org }"
+    assert set(run(LISTEN % (rule, "") + "backend git\nserver g 2001:db8::9:443\n")[1]) == {rule}  # nothing waits
+    rule += "\ntcp-request inspect-delay 5s\ntcp-request content accept if { req.ssl_hello_type 1 }"
     config, lost = run(LISTEN % (rule, "") + "backend git\nserver g 2001:db8::9:443\n")
     names = ("git.example.org", "*.apps.example.org")
     assert config["loadBalancers"][0]["tcp"]["routes"] == [
@@ -240,7 +248,7 @@ def test_tcp_is_routed_by_server_name() -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "bind 127.0.0.1:81",
+        "bind /run/shop.sock",
         "bind :443 ssl crt /etc/site.pem",
         "bind :82 accept-proxy",
         "bind :443 ssl",
@@ -282,9 +290,70 @@ def test_comment_says_that_the_client_is_named_anyway() -> None:
     assert "always sends X-Forwarded-For" in write_draft(draft)
 
 
-def test_second_backup_gets_no_connections_beside_the_first() -> None:
+def test_second_backup_waits_for_the_first() -> None:
     config, lost = run(LISTEN % ("", "backup") + "server s2 192.0.2.82:80 backup")
-    assert ([it.get("weight") for it in config["loadBalancers"][0]["backends"]], len(lost)) == ([None, 0], 1)
+    assert ([it.get("weight") for it in config["loadBalancers"][0]["backends"]], lost) == ([None, None], [])
+    assert config["loadBalancers"][0]["tcp"]["backups"] == "first"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "http-request deny if { path_reg ^/admin }",
+        "http-request deny if { url_sub key= }",
+        "http-request deny if { path_beg /a%20b }",
+        "http-request deny if { src office.example }",
+        "http-request deny if { src -f /no/such/file }",
+        "http-request deny if { hdr(X-One) a }",
+        "http-request deny if nobody",
+        "http-request auth",
+        "http-request set-header X-Two b if { path / }",
+        "http-request set-header X-Real-IP %[src]",
+        "http-request set-header X-Two ${HOME}",
+        "http-request deny if { hdr(host) $DOMAIN }",
+        "http-request redirect location https://%[hdr(host)]/",
+        "http-response set-header X-Two b if { status 404 }",
+        "tcp-request content reject if { path / }",
+        "option forwardfor header X-Real-IP",
+        "errorloc 503 https://sorry.example",
+        "stick on src table other",
+        "bind :443 ssl crt /etc/site.pem ssl-min-ver TLSv1.0",
+        "server s2 192.0.2.82:443 ssl ca-file /etc/ca.pem",
+    ],
+)
+def test_line_for_http_is_lost_where_kubevip_would_act_otherwise(line) -> None:
+    assert set(run(LISTEN % ("mode http\nhttp-request set-header X-One a", "") + line)[1]) == {line}
+
+
+@pytest.mark.parametrize("line", ["setenv PORT 80", "h1-case-adjust host HOST", "tune.http.maxhdr 500", ".if 0"])
+def test_global_line_that_is_not_about_the_process_is_lost(line) -> None:
+    assert run(f"global\n{line}\n" + LISTEN % ("", ""))[1] == [line]
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_trusted"),
+    [
+        ("", True),
+        ("http-request deny if { src 192.0.2.9 }", False),
+        ("http-request set-header X-Forwarded-For %[src]", False),
+    ],
+)
+def test_what_clients_say_of_themselves_is_passed_on_unless_it_would_be_believed(lines, is_trusted) -> None:
+    config, _ = run(LISTEN % (f"mode http\n{lines}", ""))
+    assert ("trustedProxies" in config["loadBalancers"][0]["http"]) == is_trusted
+
+
+def test_work_grows_with_the_number_of_servers_and_no_faster(monkeypatch) -> None:
+    looks, begins = [], Statement.begins
+    monkeypatch.setattr(Statement, "begins", lambda *arguments: looks.append(1) or begins(*arguments))
+
+    def count(servers):
+        looks.clear()
+        lines = "".join(f"server s{it} 10.0.{it // 250}.{it % 250 + 1}:80 check\n" for it in range(servers))
+        convert([File(name="h", text=LISTEN % ("option httpchk", "check") + lines)])
+        return len(looks)
+
+    assert count(1000) <= 10 * count(100)
 
 
 @pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 #: In the order of conversion: a later format may refer to the virtual IPs of an earlier one.
 FORMATS = (KEEPALIVED, HAPROXY)
+_FILE_KEYS = frozenset({"certificates", "certificateFolder", "caFile", "clientCaFile"})
 
 
 def run_import(arguments: Sequence[str]) -> int:
@@ -41,8 +42,9 @@ def run_import(arguments: Sequence[str]) -> int:
     draft = convert(files)
     text = write_draft(draft)
     sys.stdout.write(text)
-    errors = _check(text)
+    errors, missing = _check(text)
     lines = [*summarize(draft), *(f"`kubevip check` refuses {error}" for error in errors)]
+    lines += [f"not on this machine, but needed on each node: {it}" for it in missing]
     sys.stdout.flush()
     sys.stderr.writelines(f"{line}\n" for line in lines)
     return int(bool(errors) or any(remark.fate is Fate.LOST for remark in draft.remarks))
@@ -76,8 +78,8 @@ def _recognize(file: File) -> Format:
     raise file_error(file.name, message)
 
 
-def _check(text: str) -> list[str]:
-    """Return the errors that `kubevip check` finds in a configuration."""
+def _check(text: str) -> tuple[list[str], list[str]]:
+    """Return the errors that `kubevip check` finds in a configuration, and apart those about files that it names."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "config.yaml")
         path.write_text(text, encoding="utf-8")
@@ -85,4 +87,7 @@ def _check(text: str) -> list[str]:
             errors = survey(Options(config=path), is_about_file=True).errors
         except ConfigError as error:
             errors = error.problems
-    return [f"line {it.place.line}: {it.message}" for it in errors]
+    found: tuple[list[str], list[str]] = [], []
+    for problem in errors:
+        found[not _FILE_KEYS.isdisjoint(problem.place.path)].append(f"line {problem.place.line}: {problem.message}")
+    return found

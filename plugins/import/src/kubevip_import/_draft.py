@@ -28,9 +28,9 @@ _LONGEST_SHOWN = 160
 class Fate(enum.Enum):
     """The fate of a line that was not kept as it is; the value is its heading in the result."""
 
-    LOST = "LOST: these lines decide who holds an address or where traffic goes, and are not kept."
+    LOST = "LOST: these lines decide who holds, who may enter, where traffic goes or what a script is told."
     CHANGED = "CHANGED: these lines are kept in another form."
-    LEFT_OUT = "LEFT OUT: these lines decide neither who holds an address nor where traffic goes."
+    LEFT_OUT = "LEFT OUT: these lines are about logs, mail, statistics or tuning, or have no effect."
 
 
 @frozen(kw_only=True)
@@ -70,7 +70,9 @@ class Draft:
     def remark(self, fate: Fate, statement: Statement, reason: str) -> None:
         """Record why one line is not kept as it is."""
         statement.is_handled = True
-        text = " ".join(json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.words)
+        text = " ".join(
+            json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.written or statement.words
+        )
         text = _SECRET.sub(r"\1 ...", text[:_LONGEST_SHOWN])
         self.remarks.append(Remark(fate=fate, reason=reason, file=statement.file, line=statement.line, text=text))
 
@@ -80,7 +82,7 @@ class Draft:
             self.remark(fate, statement, reason)
 
     def lose(self, block: Statement, reason: str) -> None:
-        """Drop lines that decide who holds an address or where traffic goes."""
+        """Drop lines whose loss clients, backends or scripts would notice."""
         self.drop(Fate.LOST, block, reason)
 
     def drop_the_rest(self, block: Statement, reasons: Mapping[str, str], otherwise: str = "") -> None:
@@ -113,13 +115,6 @@ class Draft:
         """Return a word of a line as a whole number; see `read_number`."""
         return None if (number := self.read_number(statement, low, high, at=at)) is None else int(number)
 
-    def limit_timeout(self, statement: Statement | None, seconds: float | None, interval: float) -> float | None:
-        """Return the timeout of a check, which is at most its interval; remark on a line that is cut."""
-        if statement is None or seconds is None or seconds <= interval:
-            return seconds
-        self.remark(Fate.CHANGED, statement, "a check has at most its interval to answer")
-        return interval
-
     def find_vip(self, address: IPAddress | None) -> str:
         """Return the name of the virtual IP with an address; "" if there is none."""
         vips = self.sections["virtualIPs"].items()
@@ -127,7 +122,8 @@ class Draft:
 
     def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
         """Add a load balancer, unless an earlier one listens there."""
-        wanted = {"all"} if balancer["bindTo"] == "all" else set[str](balancer["bindTo"])
+        places = balancer["bindTo"]
+        wanted = {places} if isinstance(places, str) else set[str](places)
         taken = self._ports.setdefault((balancer["type"] == "udp", balancer["port"]), set())
         if taken and ("all" in taken | wanted or taken & wanted):
             self.remark(Fate.LOST, origin, f"another load balancer has port {balancer['port']} there")
@@ -155,13 +151,15 @@ def parse_address(text: str) -> IPAddress | None:
 
 def write_duration(seconds: float) -> str:
     """Write a time as kubevip reads it."""
+    if seconds and seconds % 3600 == 0:
+        return f"{seconds / 3600:.0f}h"
     return f"{seconds:.0f}s" if seconds % 1 == 0 else f"{max(seconds * 1000, 1):.0f}ms"
 
 
 def write_pace(interval: float, timeout: float | None, *, rise: int, fall: int) -> Section:
     """Return the keys that all health checks share, within kubevip's limits; no timeout means the interval."""
     interval = min(max(interval, 0.1), 3600)
-    timeout = min(max(timeout or interval, 0.01), interval)
+    timeout = min(max(timeout or interval, 0.01), 3600)
     return {"interval": write_duration(interval), "timeout": write_duration(timeout), "rise": rise, "fall": fall}
 
 

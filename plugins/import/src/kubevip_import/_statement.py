@@ -19,6 +19,8 @@ class Statement:
     line: int = 0
     children: list[Statement] = field(factory=list["Statement"])
     is_handled: bool = False
+    written: tuple[str, ...] = ()
+    """The words in the file, where `words` says the same in another way."""
 
     def word(self, index: int) -> str:
         """Return a word; "" beyond the last."""

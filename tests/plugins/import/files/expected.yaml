@@ -31,6 +31,7 @@ groups:
       timeout: 1s
       rise: 1
       fall: 1
+    whenUnfit: withdraw
 virtualIPs:
 - {name: gate-192.0.2.1, address: 192.0.2.1/24, interface: eth0, group: gate}
 - {name: gate-2001-db8-1, address: '2001:db8::1/64', interface: eth0, group: gate}
@@ -51,24 +52,12 @@ loadBalancers:
   type: http
   port: 80
   bindTo: [gate-192.0.2.1]
-  backends:
-  - {address: 198.51.100.31, port: 9000}
-  - {address: 198.51.100.21, port: 8080, weight: 2}
-  - {address: web2.example.org, port: 8080, backup: true}
-  healthCheck: {type: http, path: /ping, host: www.example.org, interval: 2s, timeout: 2s, rise: 2, fall: 3}
   http:
-    connectTimeout: 5s
-    idleTimeout: 30s
+    headerTimeout: 60s
     requestTimeout: 60s
-    responseTimeout: 30s
-    redirectToHttps: true
-    responseHeaders:
-      set: {X-Frame-Options: DENY}
-    balance: leastConnections
+    routeOrder: written
     routes:
-    - host: shop.example.org
-      path: /api
-      backends: ['198.51.100.31:9000']
+    - answer: {status: 301, scheme: https}
 - name: site-443
   type: http
   port: 443
@@ -77,56 +66,63 @@ loadBalancers:
   - {address: 198.51.100.31, port: 9000}
   - {address: 198.51.100.21, port: 8080, weight: 2}
   - {address: web2.example.org, port: 8080, backup: true}
-  healthCheck: {type: http, path: /ping, host: www.example.org, interval: 2s, timeout: 2s, rise: 2, fall: 3}
+  healthCheck: {type: http, method: HEAD, path: /ping, host: www.example.org, interval: 2s, timeout: 2s, rise: 2, fall: 3}
   http:
+    balance: leastConnections
     connectTimeout: 5s
     idleTimeout: 30s
-    requestTimeout: 60s
     responseTimeout: 30s
     responseHeaders:
       set: {X-Frame-Options: DENY}
-    balance: leastConnections
-    routes:
-    - host: shop.example.org
-      path: /api
-      backends: ['198.51.100.31:9000']
+    headerTimeout: 60s
+    requestTimeout: 60s
+    trustedProxies: [0.0.0.0/0, '::/0']
     tls:
       certificates:
       - {certFile: /etc/ssl/site.pem}
+    routeOrder: written
+    routes:
+    - when:
+      - of: host
+        is: [Shop.example.org]
+        ignoreCase: true
+      - of: path
+        begins: [/api]
+      backends: ['198.51.100.31:9000']
+    - backends: ['198.51.100.21:8080', 'web2.example.org:8080']
 - name: cache
   type: tcp
   port: 6379
-  bindTo: all
+  bindTo: 0.0.0.0
   backends:
   - {address: 198.51.100.41, port: 6379}
   healthCheck: {type: tcp, send: "info replication\r\n", expect: 'role:master', closeConnections: true, interval: 1s, timeout: 1s,
     rise: 2, fall: 3}
   tcp:
+    sourceRanges: [198.51.100.0/24]
+    backendLimit: {connections: 100, waiting: 1000000, timeout: 5s}
+    proxyProtocol: v2
     connectTimeout: 5s
     idleTimeout: 30s
-    sourceRanges: [198.51.100.0/24]
-    backendLimit: {connections: 100}
-    proxyProtocol: v2
 observers:
   gate:
     type: exec
     groups: [gate]
-    onGained: [/usr/local/bin/routes, up]
+    onMaster: [/usr/local/bin/routes, up]
+    privileged: true
+    timeout: 1s
+    whenLate: continue
 #
 # CHANGED: these lines are kept in another form.
-# - the most special route wins, and paths match whole segments
-#     haproxy.cfg:22: use_backend api if shop api
-# - the check asks by GET, with no other field than Host
-#     haproxy.cfg:28: option httpchk HEAD /ping "HTTP/1.1\r\nHost: www.example.org"
-#     haproxy.cfg:34: option httpchk HEAD /ping "HTTP/1.1\r\nHost: www.example.org"
-# - a hook runs without capabilities: add `privileged: true` if it needs root's
+# - kubevip resolves `%61` and `..` first, so that neither passes a rule
+#     haproxy.cfg:20: acl api path_beg /api
+# - `privileged` gives it root's rights, as keepalived does; remove that key if it needs none
 #     keepalived.conf:19: notify_master "/usr/local/bin/routes up"
 # - of an address's options only `dev` is kept
 #     keepalived.conf:29: 192.0.2.1/24 dev eth0 label eth0:1
 #
-# LEFT OUT: these lines decide neither who holds an address nor where traffic goes.
+# LEFT OUT: these lines are about logs, mail, statistics or tuning, or have no effect.
 # - a setting of HAProxy's own process
-#     haproxy.cfg:1: global
 #     haproxy.cfg:2: daemon
 #     haproxy.cfg:3: log /dev/log local0
 # - kubevip logs changes of state; for HTTP it has `accessLog`

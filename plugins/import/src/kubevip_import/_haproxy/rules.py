@@ -1,163 +1,170 @@
-"""Converts a frontend's rules: routes by host, path and server name, allowed clients, redirects and header fields."""
+"""Converts the rules of a frontend and its backends into routes, in the order in which HAProxy applies them.
+
+That order is (configuration manual, 4.2): `tcp-request`, `monitor-uri`, `http-request` and `redirect` of the frontend;
+then `use_backend` or `default_backend`; then `tcp-request`, `http-request` and `redirect` of that backend. So each rule
+of a backend becomes a route of its own before each route that leads to the backend.
+"""
 
 from __future__ import annotations
 
-import itertools
-import re
-from ipaddress import ip_network
+import contextlib
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, without_empty
+from attrs import evolve, frozen
+
+from kubevip_import._draft import Fate
+from kubevip_import._haproxy.answers import Answers
+from kubevip_import._haproxy.conditions import (
+    ALWAYS,
+    Conditions,
+    Test,
+    UntestableError,
+    all_of,
+    opposite,
+    split_rule,
+)
+from kubevip_import._haproxy.fields import Fields
+from kubevip_import._haproxy.sources import read_rejected
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Generator, Iterator, Mapping
 
     from kubevip_import._draft import Draft, Section
-    from kubevip_import._haproxy.backends import Pool
+    from kubevip_import._haproxy.binds import Bind
+    from kubevip_import._haproxy.conditions import Condition
+    from kubevip_import._haproxy.proxies import Proxy
     from kubevip_import._statement import Statement
 
-#: The key of a route by HAProxy's way to test it, and whether the value is the end of a name.
-_TESTS = {
-    r"(req\.)?hdr(_dom)?\(host\)(,lower)?": ("host", False),
-    r"(req\.)?hdr_end\(host\)|(req\.)?hdr\(host\) -m end": ("host", True),
-    r"path_beg|path -m beg": ("path", False),
-    r"req[._]ssl_sni": ("serverName", False),
-    r"req[._]ssl_sni -m end": ("serverName", True),
-    r"src": ("source", False),
-}
-_NAME = re.compile(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
-_ALWAYS_SET = re.compile(r"x-forwarded-(for|host|port|proto)", re.IGNORECASE)
-_MOST_ROUTES = 1000  # of one rule
+_FIELD_ACTIONS = ("set-header", "add-header", "del-header")
+
+
+@frozen(kw_only=True)
+class Route:
+    """What happens to a request, or a connection, for which all tests hold: a backend gets it, or it is answered."""
+
+    line: Statement
+    tests: tuple[Test, ...]
+    backend: Proxy | None = None
+    answer: Section | None = None
 
 
 class Rules:
-    """The rules of one frontend."""
+    """The rules that the clients of one port meet."""
 
-    def __init__(self, frontend: Statement, draft: Draft) -> None:
-        self._frontend, self._draft = frontend, draft
-        self._lines: list[Statement] = []
+    def __init__(self, frontend: Proxy, bind: Bind, draft: Draft, *, is_http: bool) -> None:
+        self._frontend, self._bind, self._draft, self._is_http = frontend, bind, draft, is_http
+        self._conditions = {frontend: Conditions(frontend, bind, draft)}
+        self._field_rules: dict[Proxy, list[Statement]] = {}
+        self._own_routes: dict[Proxy, list[Route]] = {}
 
-    def list_targets(self, backends: Mapping[str, Statement]) -> list[tuple[Statement, Section]]:
-        """Return each route with its backend; last the default backend, if there is one, with an empty route."""
-        frontend, targets = self._frontend, list[tuple["Statement", "Section"]]()
-        default = frontend.last("default_backend")
-        for line in frontend.take("use_backend"):
-            routes = self._read_condition(line.words[3:]) if line.word(2) == "if" else []
-            if not line.words[2:]:
-                default = line
-            elif not routes or any("source" in it for it in routes):
-                self._draft.lose(line, "kubevip routes by host, by the beginning of the path, and by the server name")
-            elif line.word(1) not in backends:
-                self._draft.lose(line, "no backend has this name")
-            else:
-                targets += [(backends[line.word(1)], route) for route in routes]
-                self._lines.append(line)
-        if default and default.word(1) in backends:
-            targets.append((backends[default.word(1)], {}))
-        elif default:
-            self._draft.lose(default, "no backend has this name")
-        elif any(it.begins("server") for it in frontend.children):
-            targets.append((frontend, {}))
-        return targets
+    def read_rejected(self, proxy: Proxy) -> Condition:
+        """Return the condition under which a proxy ends connections."""
+        return read_rejected(proxy, self._conditions_of(proxy), self._draft)
 
-    def make_routes(self, pools: Sequence[tuple[Pool, Section]], *, is_http: bool) -> list[Section]:
-        """Return the key `routes`. Without a route of its own, the default gets the backends that no route names."""
-        routes = {str(route): route | {"backends": pool.endpoints} for pool, route in reversed(pools) if route}
-        found = [it for it in reversed(routes.values()) if ("serverName" in it) != is_http]
-        named = {endpoint for route in found for endpoint in route["backends"]}
-        shared = [pool for pool, route in pools if not route and named.intersection(pool.endpoints)]
-        for line in self._lines:
-            if len(found) < len(routes):
-                self._draft.remark(Fate.LOST, line, "HTTP is routed by host and path, TCP by the server name")
-            elif shared and not is_http:
-                self._draft.remark(Fate.LOST, line, "a server that a route names gets no connections of the default")
-            elif any("path" in it or "*" in str(it) for it in found):
-                self._draft.remark(Fate.CHANGED, line, "the most special route wins, and paths match whole segments")
-        return found + [{"path": "/", "backends": pool.endpoints} for pool in shared if is_http]
+    def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
+        """Return the routes, up to the first that takes everything; `targets` has the backend of each rule."""
+        routes = [*self._list_monitors(), *self._list_answers(self._frontend)] if self._is_http else []
+        for line, backend in targets.items():
+            if backend not in self._own_routes:
+                self._own_routes[backend] = self._list_own_routes(backend, line)
+            with self._or_lose(line):
+                condition = self._read(self._frontend, line) if line.begins("use_backend") else ALWAYS
+                routes += [route for tests in condition for route in self._lead_to(backend, tests, line)]
+        return routes[: next((at + 1 for at, it in enumerate(routes) if not it.tests), None)]
 
-    def read_filters(self, backend: Statement, *, is_http: bool) -> Section:
-        """Return the keys for allowed clients, the redirect to HTTPS and header fields; other rules stay unhandled."""
-        keys: Section = {}
-        for line in dict.fromkeys((*self._frontend.children, *backend.children)):
-            text = " ".join(line.words)
-            if re.fullmatch(r"tcp-request content accept if \{ req[._]ssl_hello_type 1 \}", text):
-                line.is_handled = True
-            elif line.begins("tcp-request connection reject", "tcp-request content reject", "http-request deny"):
-                if "sourceRanges" not in keys and (ranges := self._read_allowed(line)):
-                    keys["sourceRanges"], line.is_handled = ranges, True
-            elif is_http and re.fullmatch(
-                r"(http-request )?redirect scheme https( code 30[1278])?( if ! ?\{ ssl_fc \}| unless \{ ssl_fc \})?",
-                text,
-            ):
-                keys["redirectToHttps"], line.is_handled = True, True
-            elif is_http and line.word(0) in ("http-request", "http-response"):
-                self._read_field(line, keys)
-        return keys
+    def read_fields(self, backend: Proxy) -> tuple[Fields, Fields]:
+        """Return what happens to the fields of requests for a backend, and to those of its responses."""
+        requests, responses = Fields(self._bind.port), Fields(self._bind.port)
+        proxies = list(dict.fromkeys((self._frontend, backend)))
+        for line in dict.fromkeys(line for it in proxies for line in self._field_rules.get(it, ())):
+            requests.apply(line, split_rule(line)[0], self._draft)
+        for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
+            with self._or_lose(line):
+                if _is_applied(self._conditions_of(proxy).read(line)):
+                    responses.apply(line, split_rule(line)[0], self._draft)
+        return requests, responses
 
-    def _read_field(self, line: Statement, keys: Section) -> None:
-        action, name, value = line.word(1), line.word(2), line.word(3)
-        key = "requestHeaders" if line.begins("http-request") else "responseHeaders"
-        if action not in ("set-header", "add-header", "del-header"):
-            return
-        if (
-            key == "requestHeaders"
-            and action != "del-header"
-            and _ALWAYS_SET.fullmatch(name)
-            and (line.words[4:] or "%" in value)
-        ):
-            self._draft.remark(Fate.LEFT_OUT, line, "kubevip sets this field itself")
-        elif action == "del-header" and len(line.words) == 3:
-            keys.setdefault(key, {}).setdefault("remove", []).append(name)
-        elif action != "del-header" and len(line.words) == 4 and "%" not in value:
-            keys.setdefault(key, {}).setdefault("set", {})[name] = value
+    def _list_monitors(self) -> Iterator[Route]:
+        if line := self._frontend.settings.last("monitor-uri"):
+            test = Test(of="path", match="is", values=(line.word(1),))
+            with self._or_lose(line):
+                if not line.word(1).startswith("/") or "?" in line.word(1):
+                    raise UntestableError("expected a path")
+                yield Route(line=line, tests=(test,), answer=Answers([self._frontend], self._draft).read_error(200))
+
+    def _lead_to(self, backend: Proxy, tests: tuple[Test, ...], line: Statement) -> Iterator[Route]:
+        """Yield the routes of requests that pass some tests and are then given to a backend."""
+        for own in self._own_routes[backend]:
+            yield from (evolve(own, tests=it) for it in all_of([[tests], [own.tests]]))
+        if backend.has_servers or not self._is_http:
+            yield Route(line=line, tests=tests, backend=backend)
         else:
-            self._draft.lose(line, "kubevip sets fields to plain text, and without conditions")
-        line.is_handled = True
+            yield Route(line=line, tests=tests, answer=Answers([self._frontend, backend], self._draft).read_error(503))
 
-    def _read_allowed(self, line: Statement) -> list[str]:
-        """Return the networks of a rule that refuses all other clients; empty for any other rule."""
-        found = re.search(r" (?:if ! ?|unless )(\S+|\{ [^{}]+ \})$", " ".join(line.words))
-        tests = self._read_condition(found[1].split()) if found else []
-        try:
-            return [str(ip_network(it.get("source", ""), strict=False)) for it in tests]
-        except ValueError:
+    def _list_own_routes(self, backend: Proxy, line: Statement) -> list[Route]:
+        if backend is self._frontend or not self._is_http:
             return []
+        refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.read_rejected(backend)]
+        return refusals + self._list_answers(backend)
 
-    def _read_condition(self, words: Sequence[str]) -> list[Section]:
-        """Return the routes of which a request has to match one; empty if kubevip cannot test that."""
-        routes: list[Section] = []
-        for alternative in re.split(r" (?:or|OR|\|\|) ", " ".join(words)):
-            terms = [list(self._read_term(term)) for term in re.findall(r"\{ [^{}]+ \}|\S+", alternative)]
-            keys = [{key for key, _ in term} for term in terms]
-            if (
-                not terms
-                or any(not term or ("", "") in term for term in terms)
-                or len(set[str]().union(*keys)) < len(terms)
-            ):
-                return []
-            routes += [without_empty(dict(it)) for it in itertools.islice(itertools.product(*terms), _MOST_ROUTES)]
-        return routes if len(routes) < _MOST_ROUTES else []
+    def _list_answers(self, proxy: Proxy) -> list[Route]:
+        """Return the routes for the rules of a proxy that answer; keep the rules for fields for `read_fields`."""
+        answers, routes = Answers([self._frontend, proxy], self._draft), list[Route]()
+        self._field_rules[proxy] = []
+        for stage in ("http-request", "redirect"):
+            undecided = ALWAYS  # `allow` skips the later rules of its stage
+            for line in proxy.settings.take(stage):
+                with self._or_lose(line):
+                    action, condition = split_rule(line)[0], all_of([undecided, self._read(proxy, line)])
+                    if action == ("http-request", "allow"):
+                        undecided = all_of([undecided, opposite(self._read(proxy, line))])
+                    elif line.word(1) in _FIELD_ACTIONS:
+                        self._field_rules[proxy] += [line] if _is_applied(condition) else []
+                    elif condition:
+                        answer = answers.read_action(action)
+                        routes += [Route(line=line, tests=it, answer=answer) for it in condition]
+        return routes
 
-    def _read_term(self, term: str) -> Iterator[tuple[str, str]]:
-        """Yield key and value of each way to satisfy an ACL; ("", "") for one that kubevip cannot test."""
-        definitions = [it for it in self._frontend.children if it.words[:2] == ("acl", term)]
-        for words in [term.split()[1:-1]] if term.startswith("{") else [it.words[2:] for it in definitions]:
-            found = re.fullmatch(r"(\S+(?: -m \w+)?) (.+)", " ".join(word for word in words if word != "-i"))
-            test = found and next(
-                (it for way, it in _TESTS.items() if re.fullmatch(way, found[1], re.IGNORECASE)), None
-            )
-            if not found or not test:
-                yield "", ""
-                continue
-            key, is_end = test
-            for value in found[2].split():
-                if key in ("host", "serverName"):
-                    name = value.lower().partition(":")[0]
-                    names = (
-                        [f"*{name}"] if is_end and name.startswith(".") else [name, f"*.{name}"] if is_end else [name]
-                    )
-                    yield from ((key, it) if _NAME.fullmatch(it) and it[0] != "-" else ("", "") for it in names)
-                else:
-                    yield (key, value) if key == "source" or value.startswith("/") else ("", "")
-        for definition in definitions:
-            definition.is_handled = True
+    def _read(self, proxy: Proxy, line: Statement) -> Condition:
+        """Return the condition of a rule, if kubevip can test it on the request as the client sent it."""
+        condition = self._conditions_of(proxy).read(line)
+        changed = {it.word(2).lower() for own in (self._frontend, proxy) for it in self._field_rules.get(own, ())}
+        for test in (it for tests in condition for it in tests):
+            if (test.of == "serverName") == self._is_http:
+                raise UntestableError("TCP is routed by the server name of TLS, HTTP by what the request says")
+            if ("host" if test.of == "host" else test.field.lower()) in changed:
+                raise UntestableError("kubevip tests a field as the client sent it, and an earlier rule changes it")
+        return condition
+
+    def _conditions_of(self, proxy: Proxy) -> Conditions:
+        if proxy not in self._conditions:
+            self._conditions[proxy] = Conditions(proxy, self._bind, self._draft)
+        return self._conditions[proxy]
+
+    @contextlib.contextmanager
+    def _or_lose(self, line: Statement) -> Generator[None]:
+        try:
+            yield
+        except UntestableError as error:
+            self._draft.remark(Fate.LOST, line, str(error))
+
+
+def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -> dict[Statement, Proxy]:
+    """Return the backend of each `use_backend`, and last the default backend, if there is one."""
+    targets: dict[Statement, Proxy] = {}
+    default = frontend.settings.last("default_backend")
+    for line in (*frontend.settings.take("use_backend"), *([default] if default else [])):
+        if line.word(1) in backends:
+            targets[line] = backends[line.word(1)]
+        else:
+            draft.lose(line, "no backend has this name")
+    if default is None and frontend.section.begins("listen"):
+        targets[frontend.section] = frontend
+    return targets
+
+
+def _is_applied(condition: Condition) -> bool:
+    """Return whether a rule for fields applies to all messages, rather than to none."""
+    if condition and condition != ALWAYS:
+        raise UntestableError("kubevip changes fields without conditions")
+    return bool(condition)

@@ -6,10 +6,11 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_import._draft import Fate
+from kubevip_import._haproxy.directives import RENAMED
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping, Sequence
 
     from kubevip_import._draft import Draft
     from kubevip_import._files import File
@@ -22,6 +23,7 @@ _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|(\\x[0-9a-fA-F]{2}|\\.?)
 _ESCAPE = re.compile(r"\\x[0-9a-fA-F]{2}|\\.?")
 _ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t"}
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
+_LONGEST_SECONDS = 24 * 86400  # HAProxy takes no longer time, and kubevip has no word for "for ever"
 
 
 def read_sections(files: Iterable[File]) -> Statement:
@@ -32,7 +34,7 @@ def read_sections(files: Iterable[File]) -> Statement:
             words = [_PIECE.sub(_unquote, it) for it in _WORD.findall(line) if not it.startswith("#")]
             if not words:
                 continue
-            statement = Statement(tuple(words), file.name, number)
+            statement = _modernize(Statement(tuple(words), file.name, number))
             if words[0] in PROXIES or words[0] in _OTHERS:
                 root.children.append(block := statement)
             else:
@@ -40,14 +42,41 @@ def read_sections(files: Iterable[File]) -> Statement:
     return root
 
 
+def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> Statement:
+    """Return a copy of a line that has its options as lines, from the word at `start` on.
+
+    :param arguments: how many words follow each option; none follow an unknown one.
+    """
+    copy, words = Statement(line.words, line.file, line.line), iter(line.words[start:])
+    for word in words:
+        option = (word, *(next(words, "") for _ in range(arguments.get(word, 0))))
+        copy.children.append(Statement(option, line.file, line.line))
+    return copy
+
+
+def read_timeout(proxy: Statement, names: Sequence[str], draft: Draft) -> float:
+    """Return the first of some timeouts that a proxy has, in seconds. Without any, HAProxy waits for ever."""
+    times = [read_seconds(proxy.last(f"timeout {it}"), draft) for it in names]
+    return next(filter(None, times), _LONGEST_SECONDS)
+
+
 def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
     """Return the time that ends a line, in seconds; None without the line, for 0, and for a bad time."""
     if statement is None:
         return None
-    if found := re.fullmatch(r"([0-9]{1,10})(us|ms|s|m|h|d|)", statement.words[-1]):
-        return round(int(found[1]) * _UNITS[found[2]], 6) or None
+    if found := re.fullmatch(r"([0-9]{1,10})(?:(us|ms|s|m|h|d)[a-z]*)?", statement.words[-1]):  # 15min is 15m
+        return round(int(found[1]) * _UNITS[found[2] or ""], 6) or None
     draft.remark(Fate.LOST, statement, "expected a time like 5s")
     return None
+
+
+def _modernize(line: Statement) -> Statement:
+    """Return a line in today's words."""
+    if line.word(0) not in RENAMED:
+        return line
+    name, _, value = line.word(1).partition(":")
+    rest = (name, value.strip(), *line.words[2:]) if line.word(0).endswith("add") else line.words[1:]
+    return Statement((*RENAMED[line.word(0)].split(), *rest), line.file, line.line, written=line.words)
 
 
 def _unquote(piece: re.Match[str]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from copy import deepcopy
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,17 +31,17 @@ _LEFT_OUT = {
     r"(vrrp_)?(garp|gna|min_garp)\w*|(vrrp_)?(lower_prio_no|higher_prio_send)_advert": (
         "kubevip announces three times and then every minute; see announcers.arp"
     ),
-    r"enable_script_security|script_user|user": (
-        "commands run as kubevip's user, without capabilities, and are refused if another user may write them"
-    ),
-    r"track_src_ip|promote_secondaries|accept|native_ipv6|unicast_ttl|(vrrp_)?check_unicast_src|init_fail|alpha|omega"
+    r"enable_script_security": "kubevip always refuses a command that another user may write",
+    r"track_src_ip|promote_secondaries|accept|native_ipv6|unicast_ttl|(vrrp_)?check_unicast_src|alpha|omega"
     r"|(vrrp_)?skip_check_adv_addr|linkbeat\w+|kernel_rx_buf_size|debug|vmac_xmit_base|ha_suspend|inhibit_on_failure"
     r"|quorum [01]|hysteresis|nat_mask|ip_family|warmup|delay_before_retry|log_all_failures|mcast_src_ip|\w+_delay": (
         "kubevip needs no such setting"
     ),
 }
 #: The lines of `global_defs` that matter; all others tune keepalived's own processes.
-_GLOBALS_THAT_MATTER = r"vrrp_mcast_group[46]|vrrp_down_timer_adverts|\w*notify_fifo\w*|(startup|shutdown)_script"
+_GLOBALS_THAT_MATTER = (
+    r"vrrp_mcast_group[46]|vrrp_down_timer_adverts|\w*notify_fifo\w*|(startup|shutdown)_script|lvs_sync_daemon"
+)
 
 
 @frozen
@@ -63,9 +64,11 @@ def convert(files: Sequence[File], draft: Draft) -> None:
         reader.read(file)
         machines.append(_Machine(name, file.name, own, _convert_machine(reader.root, own, group_names)))
     # Where the machines differ, the one with the highest priority counts: only its preemption has an effect.
-    for machine in sorted(machines, key=lambda it: -max(_priorities(it.draft), default=0)):
-        for key, named in machine.draft.sections.items():
-            _merge(draft.sections[key], named, key, machine.file, draft)
+    first, *others = sorted(machines, key=lambda it: -max(_priorities(it.draft), default=0))
+    draft.sections |= deepcopy(first.draft.sections)
+    for machine in others:
+        for key in {**draft.sections, **machine.draft.sections}:
+            _merge(draft.sections[key], machine.draft.sections[key], key, machine.file, draft)
     for election, section in draft.sections["elections"].items() if len(machines) > 1 else ():
         section.pop("priority", None)
         section["members"] = _list_members(election, machines)
@@ -79,8 +82,11 @@ def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int,
     settings = Statement((), children=[it for block in root.take("global_defs") for it in block.children])
     sources = convert_instances(root, settings, draft, group_names)
     convert_virtual_servers(root, draft)
+    for block in (settings, *root.take("vrrp_instance")) if not draft.sections["loadBalancers"] else ():
+        for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface"):
+            draft.remark(Fate.LEFT_OUT, unused, "no virtual server has connections to pass on")
     for statement in settings.children:
-        if re.fullmatch(_GLOBALS_THAT_MATTER, statement.word(0)):
+        if not statement.is_handled and re.fullmatch(_GLOBALS_THAT_MATTER, statement.word(0)):
             draft.lose(statement, "kubevip has nothing like it")
     draft.drop_the_rest(settings, _LEFT_OUT, otherwise="a setting of keepalived's own processes")
     for block in root.take("global_defs"):
@@ -126,10 +132,12 @@ def _list_members(election: str, machines: Sequence[_Machine]) -> list[Section]:
 
 def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -> None:
     """Add one machine's keys to those of the machines before; remark on every difference that remains."""
-    for key, value in theirs.items():
-        known: Any = ours.get(key)
-        if key not in ours:
-            ours[key] = dict(cast("Section", value)) if isinstance(value, dict) else value
+    for key in {**ours, **theirs}:
+        known, value = cast("Any", ours.get(key)), cast("Any", theirs.get(key))
+        if known is None or value is None:
+            ours[key] = known or value
+            if key != "interface":
+                draft.remark(Fate.LOST, Statement((f"{path}.{key}",), file), "only some machines have this; all get it")
         elif key == "routers" and [it["id"] for it in known] == [it["id"] for it in value]:
             for index, router in enumerate(value):
                 _merge(known[index], router, f"{path}.routers[{index}]", file, draft)
@@ -145,10 +153,15 @@ def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -
                     Fate.CHANGED, difference, "the machines' devices differ, so each finds its own by the subnet"
                 )
             else:
-                fate = Fate.CHANGED if key == "failBack" else Fate.LOST
+                fate = Fate.CHANGED if key == "failBack" and _is_always_first(ours) else Fate.LOST
                 draft.remark(
                     fate, difference, "this differs between the machines; that of the highest priority is kept"
                 )
+
+
+def _is_always_first(group: Section) -> bool:
+    """Return whether no weight can lift another machine above the first, whose preemption then counts alone."""
+    return not any("weight" in it for it in group.get("healthCheck", ()))
 
 
 KEEPALIVED = Format(name="keepalived", recognizes=lambda text: bool(_SIGNS.search(text)), convert=convert)

@@ -10,7 +10,7 @@ from attrs import frozen
 
 from kubevip import why_unusable
 from kubevip_import._draft import Fate, make_name, parse_address, without_empty, write_duration
-from kubevip_import._keepalived.scripts import Trackers, convert_hooks
+from kubevip_import._keepalived.scripts import Scripts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -32,6 +32,7 @@ class _Instance:
     listed: list[Section]
     excluded: list[Section]
     source: str
+    ip_version: int
 
 
 def convert_instances(
@@ -42,37 +43,60 @@ def convert_instances(
     :param settings: the lines of `global_defs`.
     :param group_names: the names that other machines' files gave, by router ID and IP version; new ones are added.
     """
-    trackers, sources = Trackers(root, draft), dict[str, str]()
+    scripts, sources = Scripts(root, settings, draft), dict[str, str]()
     for head, blocks in _list_groups(root, draft):
         instances = [it for block in blocks if (it := _read_instance(block, settings, draft))]
         if not instances:
             continue
         first = instances[0]
-        identity = (first.router["id"], ip_interface(first.listed[0]["address"]).version)
+        identity = (first.router["id"], first.ip_version)
         name = make_name(group_names.setdefault(identity, head.word(1)), draft.sections["groups"])
-        for other in instances[1:]:
-            if differing := [
-                key for key in first.shared | other.shared if first.shared.get(key) != other.shared.get(key)
-            ]:
-                draft.remark(Fate.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance")
+        shared = _read_shared(instances, draft)
         _add_vips(name, instances, draft)
-        shared, owners = dict(first.shared), list(dict.fromkeys([head, *(it.block for it in instances)]))
+        owners = list(dict.fromkeys([head, *(it.block for it in instances)]))
         devices = {it.get("interface") for one in instances for it in (one.router, *one.listed, *one.excluded)}
-        checks, shared["priority"], shared["weight"] = trackers.convert(owners, shared["priority"], devices)
+        checks, shared["priority"] = scripts.convert_checks(owners, shared["priority"], devices)
         group = {"election": name, "failBack": shared.pop("failBack"), "healthCheck": checks}
-        routers = first.router if len(instances) == 1 else {"routers": [it.router for it in instances]}
+        if any("weight" not in it for it in checks):  # keepalived's state FAULT
+            group["whenUnfit"] = "withdraw"
+        routers = first.router if len(instances) == 1 else {"routers": _list_routers(instances)}
         draft.sections["elections"][name] = without_empty({"type": "vrrp", **routers, **shared})
         draft.sections["groups"][name] = without_empty(group)
-        convert_hooks(name, owners, draft)
+        scripts.convert_hooks(name, owners)
         if first.source:
             sources[name] = first.source
-    trackers.drop_unused()
+    scripts.drop_unused()
     return sources
+
+
+def _read_shared(instances: Sequence[_Instance], draft: Draft) -> Section:
+    """Return the keys that all instances of a sync group have in common. Those of IPv6 always speak version 3."""
+    first, *others = sorted(instances, key=lambda it: it.ip_version)
+    for other in others:
+        own = ("version", "password", "checksum") if other.ip_version != first.ip_version else ()
+        if differing := [key for key in first.shared if key not in own and first.shared[key] != other.shared[key]]:
+            draft.remark(Fate.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance")
+    return dict(first.shared)
+
+
+def _list_routers(instances: Sequence[_Instance]) -> list[Section]:
+    """Return the routers of a sync group. A router lists its addresses where its device does not tell them."""
+    devices = [it.router.get("interface") for it in instances]
+    is_clear = len(set(devices)) == len(devices) and len({it.ip_version for it in instances}) == 1
+    return [it.router | ({} if is_clear else {"addresses": _list_addresses(it.listed)}) for it in instances]
+
+
+def _list_addresses(vips: Sequence[Section]) -> list[str]:
+    return [it["address"].partition("/")[0] for it in vips]
 
 
 def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, list[Statement]]]:
     """Yield each sync group with its instances, and each other instance with itself."""
-    alone = root.take("vrrp_instance")
+    named: dict[str, Statement] = {}
+    for block in root.take("vrrp_instance"):
+        if named.setdefault(block.word(1), block) is not block:
+            draft.drop(Fate.LEFT_OUT, block, "an earlier instance has this name, so keepalived skips this one")
+    alone = list(named.values())
     for sync in root.take("vrrp_sync_group"):
         blocks: list[Statement] = []
         for entry in sync.entries("group"):
@@ -104,9 +128,17 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
     source, peers = _read_unicast(block, ip_version, draft)
     router = without_empty({"id": router_id, "interface": device, "peers": peers})
     if excluded or any(it.get("interface") != device for it in listed):
-        router["addresses"] = [it["address"].partition("/")[0] for it in listed]
+        router["addresses"] = _list_addresses(listed)
     shared = _read_protocol(block, settings, ip_version, draft)
-    return _Instance(block=block, router=router, shared=shared, listed=listed, excluded=excluded, source=source)
+    return _Instance(
+        block=block,
+        router=router,
+        shared=shared,
+        listed=listed,
+        excluded=excluded,
+        source=source,
+        ip_version=ip_version,
+    )
 
 
 def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft: Draft) -> Section:

@@ -6,7 +6,7 @@ import re
 import shlex
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, make_name, write_pace
+from kubevip_import._draft import Fate, make_name, without_empty, write_pace
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -14,72 +14,77 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
+#: Commands that ask whether a process runs: by its whole name, by a part of it, or by its unit.
 _IS_RUNNING = re.compile(
-    r"(?:\S*/)?(?:(?:killall|pkill) (?:-q )?-0|pidof(?: -s| -q)?|pgrep(?: -x)?) (?P<name>\w[\w.+-]*)"
-    r"|(?:\S*/)?systemctl (?:-q |--quiet )?(?:is-active|status) (?:-q |--quiet )?(?P<unit>haproxy|nginx)(?:\.service)?"
+    r"(?:\S*/)?(?:(?:killall (?:-q )?-0|pidof(?: -s| -q)?|pgrep -x) (?P<name>\w[\w-]*)"
+    r"|(?:pgrep|pkill -0) (?P<part>\w[\w.-]*)"
+    r"|systemctl (?:-q |--quiet )?(?:is-active|status) (?:-q |--quiet )?(?P<unit>haproxy)(?:\.service)?)"
 )
 _SILENCED = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
-_EVENTS = {
-    "notify": ("command",),
-    "notify_master": ("onGained",),
-    "notify_backup": ("onLost", "onStarted"),
-    "notify_fault": ("onUnfit",),
-    "notify_stop": ("onStopped",),
+_STATES = {
+    "notify_master": "onMaster",
+    "notify_backup": "onBackup",
+    "notify_fault": "onFault",
+    "notify_stop": "onStopped",
+    "notify": "command",
 }
 
 
-class Trackers:
-    """The `vrrp_script` and `vrrp_track_process` blocks of a file."""
+class Scripts:
+    """The scripts of a file. `settings` has the lines of `global_defs`."""
 
-    def __init__(self, root: Statement, draft: Draft) -> None:
+    def __init__(self, root: Statement, settings: Statement, draft: Draft) -> None:
         self._blocks, self._draft = root.take("vrrp_script", "vrrp_track_process"), draft
+        self._user = settings.value("script_user")
         self._used: set[Statement] = set()
 
-    def convert(
+    def convert_checks(
         self, owners: Sequence[Statement], priority: int, devices: Collection[object]
-    ) -> tuple[list[Section], int, int | None]:
-        """Return the checks of a group, and the priority and weight that give keepalived's priority while all pass.
+    ) -> tuple[list[Section], int]:
+        """Return the checks of a group, each with its weight, and the priority before any weight.
 
         :param owners: its instance, or its sync group and then the instances.
         :param devices: the devices that the group needs anyway.
         """
         has_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
-        checks: list[Section] = []
-        weights: dict[tuple[str, str], tuple[int, Statement]] = {}
+        checks: dict[tuple[str, str], Section] = {}
         for kind in ("track_script", "track_process", "track_interface"):
             for entry in (entry for owner in owners for entry in owner.entries(kind)):
-                if (kind, entry.word(0)) in weights or (found := self._read(kind, entry, devices)) is None:
+                if (kind, entry.word(0)) in checks or (found := self._read(kind, entry, devices)) is None:
                     continue
                 check, weight = found
                 if weight and not has_weights and kind != "track_interface":
                     self._draft.remark(Fate.LEFT_OUT, entry, "keepalived ignores a weighted script in a sync group")
                     continue
-                weights[kind, entry.word(0)] = (weight if has_weights else 0), entry
-                checks += [check] if check and check not in checks else []
-        return checks, *self._weigh(priority, list(weights.values()))
+                if weight and priority == 255:
+                    self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as with keepalived")
+                checks[kind, entry.word(0)] = check | ({"weight": weight} if weight and has_weights else {})
+        passing = sum(max(it.get("weight", 0), 0) for it in checks.values() if "type" not in it)  # replaced checks
+        return [it for it in checks.values() if "type" in it], min(priority + passing, max(priority, 254))
+
+    def convert_hooks(self, group: str, owners: Sequence[Statement]) -> None:
+        """Add an observer for the notify scripts of each of a group's blocks."""
+        observers = self._draft.sections["observers"]
+        for owner in owners:
+            lines = {key: line for word, key in _STATES.items() if (line := owner.last(word))}
+            hook: Section = {
+                key: found for key, line in lines.items() if (found := self._read_command(line, line.word(1)))
+            }
+            if not hook:
+                continue
+            if "command" in hook:
+                hook["command"] = _take_arguments(hook["command"])
+                hook["arguments"] = "keepalived-group" if owner.begins("vrrp_sync_group") else "keepalived"
+                hook["calledAs"] = "" if owner.word(1) == group else owner.word(1)
+            hook["privileged"] = any([self._is_root(line, line.word(2)) for line in lines.values()])
+            hook |= {"timeout": "1s", "whenLate": "continue"}  # keepalived waits for no script, and kills none
+            observers[make_name(group, observers)] = without_empty({"type": "exec", "groups": [group], **hook})
 
     def drop_unused(self) -> None:
         """Remark on the blocks that no instance tracks."""
         for block in self._blocks:
             if block not in self._used:
                 self._draft.drop(Fate.LEFT_OUT, block, "no instance tracks it, so keepalived does not run it either")
-
-    def _weigh(self, priority: int, weighted: list[tuple[int, Statement]]) -> tuple[int, int | None]:
-        weights = [weight for weight, _ in weighted]
-        for entry in [entry for weight, entry in weighted if weight and priority == 255]:
-            self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as in keepalived: it moves nothing")
-        if len(weights) <= 1 or not any(weights):
-            return priority, sum(weights) or None
-        fit = priority if priority == 255 else min(priority + sum(it for it in weights if it > 0), 254)
-        if all(weights):
-            reason = "weights do not add up: any failed check counts like the heaviest"
-        else:
-            reason = "one check has no weight, so there is no `weight`: any failed check makes the node unfit"
-        if fit != priority:
-            reason += "; `priority` includes the positive weights, as keepalived's does while all checks pass"
-        for _, entry in weighted:
-            self._draft.remark(Fate.CHANGED, entry, reason)
-        return fit, -max(map(abs, weights)) if all(weights) else None
 
     def _read(self, kind: str, entry: Statement, devices: Collection[object]) -> tuple[Section, int] | None:
         """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway."""
@@ -110,73 +115,67 @@ class Trackers:
         draft, script = self._draft, block.last("script")
         interval, timeout = (draft.read_number(block.last(key), 0, 86400) for key in ("interval", "timeout"))
         rise, fall = (draft.read_integer(block.last(key), 1, 100) or 1 for key in ("rise", "fall"))
-        timeout = draft.limit_timeout(block.last("timeout"), timeout, interval or 1)
         pace = write_pace(interval or 1, timeout, rise=rise, fall=fall)
-        if script is None or not (command := _read_command(script, " ".join(script.words[1:]), draft)):
+        if script is None or not (command := self._read_command(script, " ".join(script.words[1:]))):
             draft.lose(block, "a vrrp_script needs a script")
             return None
+        user = block.value("user")
+        if (start := block.last("init_fail")) and rise > 1:
+            draft.remark(Fate.CHANGED, start, "after a start the first result counts by itself")
         if running := _IS_RUNNING.fullmatch(_SILENCED.sub("", " ".join(script.words[1:]))):
-            return self._check_process(script, running["name"] or running["unit"], pace)
+            if self._is_replaced(script, running["name"] or running["part"] or running["unit"]):
+                return {}
+            if running["part"]:  # pgrep needs no right to signal the process
+                return {"type": "exec", "command": ["pgrep", running["part"]], **pace}
+            return _check_process(running["name"] or running["unit"], pace)
         if "HAProxy" in draft.formats and "haproxy" in script.word(1).lower():
-            draft.remark(
-                Fate.CHANGED, script, "kept; remove this check if it looks for HAProxy, which kubevip replaces"
-            )
-        draft.remark(
-            Fate.CHANGED, script, "a check runs without capabilities: add `privileged: true` if it needs root's"
-        )
-        return {"type": "exec", "command": command, **pace}
+            draft.remark(Fate.LOST, script, "kept, but it may look for HAProxy, which kubevip replaces: then remove it")
+        return without_empty({"type": "exec", "command": command, "privileged": self._is_root(script, user), **pace})
 
     def _read_process(self, block: Statement) -> Section | None:
         process = block.last("process") or block
         if process.words[2:] or not process.word(1):
             self._draft.lose(block, "kubevip finds a process by its name alone")
             return None
-        return self._check_process(process, process.word(1).rpartition("/")[2], write_pace(1, None, rise=1, fall=1))
+        name = process.word(1).rpartition("/")[2]
+        return {} if self._is_replaced(process, name) else _check_process(name, write_pace(1, None, rise=1, fall=1))
 
-    def _check_process(self, origin: Statement, name: str, pace: Section) -> Section:
-        if name == "haproxy" and "HAProxy" in self._draft.formats:
-            self._draft.remark(
-                Fate.CHANGED, origin, "kubevip replaces HAProxy, and is unfit when its own listeners fail"
-            )
-            return {}
-        return {"type": "process", "name": name, **({"immediate": False} if pace["fall"] > 1 else {}), **pace}
+    def _is_replaced(self, origin: Statement, process: str) -> bool:
+        if is_replaced := process == "haproxy" and "HAProxy" in self._draft.formats:
+            self._draft.remark(Fate.CHANGED, origin, "kubevip replaces HAProxy, and is unfit when its listeners fail")
+        return is_replaced
 
+    def _is_root(self, origin: Statement, own_user: str) -> bool:
+        """Return whether keepalived runs a script as root, and remark on what follows."""
+        if is_root := (own_user or self._user) in ("", "root"):
+            reason = "`privileged` gives it root's rights, as keepalived does; remove that key if it needs none"
+        else:
+            reason = "it runs as kubevip's user without capabilities, and not as the user that the file names"
+        self._draft.remark(Fate.CHANGED, origin, reason)
+        return is_root
 
-def convert_hooks(group: str, owners: Sequence[Statement], draft: Draft) -> None:
-    """Add an observer for the notify scripts of each of a group's blocks."""
-    observers = draft.sections["observers"]
-    for owner in owners:
-        hook: Section = {}
-        for word, keys in _EVENTS.items():
-            if (line := owner.last(word)) is None:
-                continue
-            if command := _read_command(line, line.word(1), draft):
-                hook |= dict.fromkeys(keys, command)
-                draft.remark(
-                    Fate.CHANGED, line, "a hook runs without capabilities: add `privileged: true` if it needs root's"
-                )
-            if line.words[2:]:
-                draft.remark(Fate.CHANGED, line, "words after the script name a user, and are left out")
-            if word == "notify" and len(owners) > 1:
-                draft.remark(Fate.CHANGED, line, f"the script gets INSTANCE and the name {group}")
-        hook |= {"arguments": "keepalived"} if "command" in hook else {}
-        if hook and (section := {"type": "exec", "groups": [group], **hook}) not in observers.values():
-            observers[make_name(group, observers)] = section
+    def _read_command(self, origin: Statement, text: str) -> list[str]:
+        """Return the words of a command; one with a pipe or the like gets a shell."""
+        try:
+            words = shlex.split(text)
+        except ValueError:
+            words = []
+        if words and text.isprintable() and re.search(r"[|&;<>`$]", text):
+            return ["bash" if re.search(r"&>|</dev/tcp|\[\[", text) else "sh", "-c", text]
+        if words and text.isprintable() and re.fullmatch(r"/\S+|[^/\s]+", words[0]):
+            return words
+        self._draft.remark(Fate.LOST, origin, "expected a program's name or absolute path, and its arguments")
+        return []
 
 
-def _read_command(origin: Statement, text: str, draft: Draft) -> list[str]:
-    """Return the words of a command; one with a pipe or the like gets a shell."""
-    try:
-        words = shlex.split(text)
-    except ValueError:
-        words = []
-    if re.search(r"(^|\s)/(root|home)/", text):
-        draft.remark(
-            Fate.CHANGED, origin, "kubevip's unit hides /root and /home; move the script, or add `privileged: true`"
-        )
-    if words and text.isprintable() and re.search(r"[|&;<>`$]", text):
-        return ["bash" if re.search(r"&>|</dev/tcp|\[\[", text) else "sh", "-c", text]
-    if words and text.isprintable() and re.fullmatch(r"/\S+|[^/\s]+", words[0]):
-        return words
-    draft.remark(Fate.LOST, origin, "expected a program's name or absolute path, and its arguments")
-    return []
+def _check_process(name: str, pace: Section) -> Section:
+    return {"type": "process", "name": name, **({"immediate": False} if pace["fall"] > 1 else {}), **pace}
+
+
+def _take_arguments(command: list[str]) -> list[str]:
+    """Return a command to which words can be added; keepalived adds them to the end of a shell's line."""
+    return (
+        [*command[:2], f'{command[2]} "$@"', command[0]]
+        if command[0] in ("sh", "bash") and len(command) == 3
+        else command
+    )

@@ -128,6 +128,5 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
             draft.remark(Fate.LOST, status, "a check expects one status, or any of 200 to 399; the first is kept")
     retries = draft.read_integer(inherit("retry", "nb_get_retry"), 0, 99)
     interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
-    timeout_line = inherit("connect_timeout")
-    timeout = draft.limit_timeout(timeout_line, draft.read_number(timeout_line, 0, 86400) or 5, interval)
+    timeout = draft.read_number(inherit("connect_timeout"), 0, 86400) or 5
     return without_empty(found) | write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))

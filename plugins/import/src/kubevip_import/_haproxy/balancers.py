@@ -1,0 +1,209 @@
+"""Writes the load balancer for one port of a frontend, from its routes and the backends that they lead to."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from kubevip_import._draft import Fate, without_empty, write_duration
+from kubevip_import._haproxy.answers import Answers
+from kubevip_import._haproxy.backends import Pool, read_pool
+from kubevip_import._haproxy.rules import Rules
+from kubevip_import._haproxy.sources import list_allowed
+from kubevip_import._haproxy.syntax import read_timeout
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._haproxy.binds import Bind
+    from kubevip_import._haproxy.conditions import Condition
+    from kubevip_import._haproxy.proxies import Proxy
+    from kubevip_import._haproxy.rules import Route
+    from kubevip_import._statement import Statement
+
+#: The keys that a route may have for itself, by the type of its load balancer.
+_ROUTE_KEYS = {
+    "http": {
+        *("healthCheck", "backendTls", "cookieAffinity", "connectTimeout", "responseTimeout", "idleTimeout"),
+        *("balance", "clientAffinity", "requestHeaders", "responseHeaders"),
+    },
+    "tcp": {"healthCheck"},
+}
+_SERVER_NAME = re.compile(r"(\*\.?)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
+
+
+class Balancer:
+    """One port of a frontend. `settings` has the lines of `global`."""
+
+    def __init__(self, frontend: Proxy, bind: Bind, settings: Statement, draft: Draft, *, is_http: bool) -> None:
+        self._frontend, self._bind, self._settings, self._draft = frontend, bind, settings, draft
+        self._type = "http" if is_http else "tcp"
+        self._rules = Rules(frontend, bind, draft, is_http=is_http)
+        self._needs_own_fields = False
+
+    def write(self, targets: Mapping[Statement, Proxy]) -> Section | None:
+        """Return the load balancer, given the backend of each rule; None if the port lets nobody in."""
+        routes = self._rules.list_routes(targets)
+        pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
+        routes = [it for it in routes if it.backend is None or pools[it.backend].servers]
+        pools = {it.backend: pools[it.backend] for it in routes if it.backend}
+        rejected = self._read_rejected(routes, [*pools])
+        if rejected and not (allowed := list_allowed(rejected)):
+            self._draft.remark(Fate.CHANGED, self._bind.line, "this port lets nobody in, so it is left out")
+            return None
+        shared, own = self._share_keys(pools)
+        keys = {
+            "sourceRanges": allowed if rejected else None,
+            "maxConnections": self._read_most_connections(),
+            **shared,
+        }
+        if self._type == "tcp" and not pools:
+            self._draft.remark(Fate.CHANGED, self._bind.line, "no server gets its clients; kubevip answers with a 503")
+            self._type, keys["routes"] = "http", [{"answer": {"status": 503}}]
+        elif self._type == "tcp":
+            keys["routes"] = self._write_tcp_routes(routes, pools, own)
+        else:
+            keys |= self._write_http(routes, pools, own, has_sources=bool(rejected or shared.get("clientAffinity")))
+        balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.places}
+        balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
+        return without_empty(balancer | {self._type: without_empty(keys)})
+
+    def _read_pool(self, backend: Proxy) -> Pool:
+        pool = read_pool(backend, self._frontend, self._bind.port, self._settings, self._draft)
+        if self._type == "tcp":
+            return pool
+        if not backend.is_http and not self._frontend.is_http:
+            self._draft.remark(Fate.LOST, backend.section, "one port is of TCP or of HTTP, for all its backends")
+        requests, responses = self._rules.read_fields(backend)
+        self._needs_own_fields |= requests.needs_own_fields
+        fields = without_empty({"requestHeaders": requests.write(), "responseHeaders": responses.write()})
+        return Pool(servers=pool.servers, keys=pool.keys | fields)
+
+    def _read_rejected(self, routes: list[Route], backends: list[Proxy]) -> Condition:
+        """Return which sources the whole port refuses; take the routes that say no more than that out of `routes`."""
+        rejected = self._rules.read_rejected(self._frontend)
+        if self._type == "http":
+            while (
+                routes[1:] and routes[0].answer == {"status": 403} and {it.of for it in routes[0].tests} == {"source"}
+            ):
+                rejected.append(routes.pop(0).tests)
+            return rejected
+        own = [self._rules.read_rejected(it) for it in backends]
+        if any(it != own[0] for it in own):
+            self._draft.remark(Fate.LOST, self._bind.line, "one port of TCP lets in the same sources for all backends")
+        return rejected + [tests for it in own for tests in it]
+
+    def _read_most_connections(self) -> int | None:
+        lines = [it.last("maxconn") for it in (self._frontend.settings, self._settings)]
+        limits = [limit for it in lines if (limit := self._draft.read_integer(it, 0, 10**9))]
+        return min(*limits, 10**6) if limits else None
+
+    def _share_keys(self, pools: Mapping[Proxy, Pool]) -> tuple[Section, dict[Proxy, Section]]:
+        """Return the keys of the load balancer, and those of each backend's routes: the ones in which they differ."""
+        shared: Section = {}
+        own: dict[Proxy, Section] = {backend: {} for backend in pools}
+        for key in dict.fromkeys(key for pool in pools.values() for key in pool.keys):
+            values = {backend: pool.keys.get(key) for backend, pool in pools.items()}
+            if key == "backups":  # it is all the same to a backend with one backup, or none
+                values = {backend: it for backend, it in values.items() if it}
+            last = next(reversed(values.values()))
+            if key in _ROUTE_KEYS[self._type] and any(it != last for it in values.values()):
+                for backend, value in values.items():
+                    own[backend][key] = value
+                continue
+            shared[key] = last
+            for backend in (backend for backend, value in values.items() if value != last):
+                fate = Fate.CHANGED if key in ("tries", "slowStart", "connectTimeout") else Fate.LOST
+                self._draft.remark(fate, backend.section, f"one port has one `{key}`: that of its last backend")
+        return shared, own
+
+    def _list_servers(self, pools: Mapping[Proxy, Pool]) -> list[Section]:
+        servers: dict[str, tuple[Section, object, object]] = {}
+        for backend, pool in pools.items():
+            for name, server in pool.servers.items():
+                found = server, pool.keys.get("healthCheck"), pool.keys.get("backendTls")
+                if servers.setdefault(name, found) != found:
+                    reason = "another backend of this port has one of its servers, with other options or another check"
+                    self._draft.remark(Fate.LOST, backend.section, reason)
+        return [server for server, _, _ in servers.values()]
+
+    def _write_http(
+        self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section], *, has_sources: bool
+    ) -> Section:
+        frontend, draft = self._frontend, self._draft
+        written = [
+            {"when": [it.write() for it in route.tests], "answer": route.answer}
+            | ({"backends": [*pools[route.backend].servers], **own[route.backend]} if route.backend else {})
+            for route in routes
+        ]
+        answers = Answers([frontend, *[*pools][-1:]], draft)
+        if not routes or routes[-1].tests:
+            written.append({"answer": Answers([frontend], draft).read_error(503)})
+        elif routes[-1].backend and all(it.answer for it in routes[:-1]):
+            written.pop()  # requests that take no route go to the backends that no route names
+        has_sources |= any(it.of == "source" for route in routes for it in route.tests)
+        largest = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
+        return {
+            "headerTimeout": write_duration(read_timeout(frontend.settings, ("http-request", "client"), draft)),
+            "requestTimeout": write_duration(read_timeout(frontend.settings, ("client",), draft)),
+            "maxHeaderBytes": min(largest, 1 << 20) if largest > 32768 else None,
+            "trustedProxies": self._read_trusted([frontend, *pools], has_sources=has_sources),
+            "tls": self._bind.tls,
+            "errorPages": answers.read_pages(),
+            "routeOrder": written and "written",
+            "routes": [without_empty(it) for it in written],
+        }
+
+    def _read_trusted(self, proxies: list[Proxy], *, has_sources: bool) -> list[str]:
+        """Return `trustedProxies`. HAProxy passes on what any client says of itself, but never believes it."""
+        for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
+            if "header" in line.words and "x-forwarded-for" not in map(str.lower, line.words):
+                self._draft.remark(Fate.LOST, line, "kubevip names the client in X-Forwarded-For alone")
+            else:
+                self._draft.remark(Fate.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
+        if proxies[1:] and (has_sources or self._needs_own_fields):
+            reason = "kubevip replaces the X-Forwarded fields of clients; name proxies before it in `trustedProxies`"
+            self._draft.remark(Fate.CHANGED, self._bind.line, reason)
+            return []
+        return ["0.0.0.0/0", "::/0"] if proxies[1:] else []
+
+    def _write_tcp_routes(
+        self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]
+    ) -> list[Section]:
+        """Return the routes by server name. kubevip takes the most special one, so those that never won are dropped."""
+        written: dict[str, Section] = {}
+        default = routes[-1].backend if not routes[-1].tests else None
+        for route in routes:
+            if route.backend is None or not route.tests:
+                continue
+            for name in self._list_names(route):
+                above = (f"*{name[at:]}" for at in range(len(name)))
+                if not any(it in written for it in (name, *above)):
+                    written[name] = {
+                        "serverName": name,
+                        "backends": [*pools[route.backend].servers],
+                        **own[route.backend],
+                    }
+            if default and pools[default].servers.keys() & pools[route.backend].servers.keys():
+                self._draft.remark(Fate.LOST, route.line, "a server that a route names gets no clients of the default")
+        if default and any(own[default].values()):
+            self._draft.remark(Fate.LOST, default.section, "the default backend of TCP has the check of all others")
+        return [without_empty(it) for it in written.values()]
+
+    def _list_names(self, route: Route) -> list[str]:
+        test, settings = route.tests[0], self._frontend.settings
+        names = [
+            ("*" if test.match == "ends" else "") + (it.lower() if test.ignores_case else it) for it in test.values
+        ]
+        if not settings.take("tcp-request inspect-delay") or not settings.take("tcp-request content accept"):
+            self._draft.remark(Fate.LOST, route.line, "without `tcp-request content accept`, HAProxy waits for no name")
+        if (
+            route.tests[1:]
+            or test.is_negated
+            or test.match not in ("is", "ends")
+            or not all(map(_SERVER_NAME.fullmatch, names))
+        ):
+            self._draft.remark(Fate.LOST, route.line, "TCP is routed by a server name, or by its end")
+            return []
+        return names

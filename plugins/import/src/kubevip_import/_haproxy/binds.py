@@ -1,0 +1,139 @@
+"""Converts the lines `bind`: addresses, ports, and TLS towards clients."""
+
+from __future__ import annotations
+
+import itertools
+import posixpath
+import re
+import ssl
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_import._draft import Fate, parse_address, without_empty
+from kubevip_import._haproxy.syntax import read_options
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip import IPAddress
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._haproxy.proxies import Proxy
+
+#: The options of `bind` that the import accepts, with the number of their arguments.
+BIND_OPTIONS = {
+    **dict.fromkeys(("ssl", "v4v6", "v6only", "transparent", "defer-accept", "tfo", "prefer-client-ciphers"), 0),
+    **dict.fromkeys(("no-sslv3", "no-tlsv10", "no-tlsv11", "no-tlsv12", "no-tls-tickets", "force-tlsv13"), 0),
+    **dict.fromkeys(("crt", "ca-file", "verify", "alpn", "ciphers", "ciphersuites", "ssl-min-ver", "name"), 1),
+    **dict.fromkeys(("process", "thread"), 1),
+}
+_EVERY_IPV4, _EVERY_IPV6 = "0.0.0.0", "::"
+_MOST_PORTS = 1000  # of a range
+
+
+@frozen
+class Bind:
+    """The lines that bind one port in one way. `places` is the key `bindTo`."""
+
+    line: Statement
+    port: int
+    tls: Section
+    places: str | list[str]
+
+
+def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: bool) -> list[Bind]:
+    """Return one bind for each port and way to encrypt. `settings` has the lines of `global`."""
+    section, lines = frontend.section, frontend.settings.take("bind")
+    if ":" in section.word(2):  # before HAProxy 1.6 the address could follow the name
+        lines.append(Statement(("bind", section.word(2)), section.file, section.line))
+    found: dict[tuple[int, str], tuple[Statement, Section, list[IPAddress]]] = {}
+    for line in lines:
+        options = read_options(line, 2, BIND_OPTIONS)
+        if (tls := _read_tls(options, settings, draft, is_http=is_http)) is None:
+            continue
+        for port, address in (it for part in line.word(1).split(",") for it in _read_ports(options, part, draft)):
+            found.setdefault((port, str(tls)), (line, tls, []))[2].append(address)
+    return [
+        Bind(line, port, tls, places)
+        for (port, _), (line, tls, addresses) in found.items()
+        for places in _list_places(addresses, draft)
+    ]
+
+
+def _list_places(addresses: list[IPAddress], draft: Draft) -> list[str | list[str]]:
+    """Return each `bindTo` that some addresses need: virtual IPs share one, and any other address has its own."""
+    every = {it.version for it in addresses if it.is_unspecified}
+    if len(every) == 2:
+        return ["all"]
+    names = {it: draft.find_vip(it) for it in addresses if it.is_unspecified or it.version not in every}
+    vips = [name for name in names.values() if name]
+    return [*([vips] if vips else []), *(str(address) for address, name in names.items() if not name)]
+
+
+def _read_ports(bind: Statement, text: str, draft: Draft) -> Iterator[tuple[int, IPAddress]]:
+    """Yield each port with each address. `*` means IPv4 alone, and `::` both families unless the line says `v6only`."""
+    found = re.fullmatch(r"(ipv[46]@)?(.*):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    ports = range(int(found[3]), int(found[4] or found[3]) + 1) if found else range(0)
+    every = _EVERY_IPV6 if text.startswith("ipv6@") else _EVERY_IPV4
+    address = parse_address(every if found is None or found[2] in ("", "*") else found[2])
+    if address is None or not ports or len(ports) > _MOST_PORTS or not 1 <= ports[0] <= ports[-1] <= 65535:
+        draft.remark(Fate.LOST, bind, f"expected an IP address and a port, or up to {_MOST_PORTS} ports")
+        return
+    is_dual = str(address) == _EVERY_IPV6 and (bind.last("v4v6") or not bind.last("v6only"))
+    yield from itertools.product(ports, [address, IPv4Address(_EVERY_IPV4)] if is_dual else [address])
+
+
+def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section | None:
+    """Return the key `tls`; None if serving without one of the line's options would be wrong."""
+    line, is_tls = Statement(bind.words, bind.file, bind.line), bind.last("ssl") is not None
+    if is_tls:
+        defaults = [read_options(it, 1, BIND_OPTIONS) for it in settings.take("ssl-default-bind-options")]
+        bind.children[:0] = [option for it in defaults for option in it.children]
+    if unknown := next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), ""):
+        draft.lose(line, f"this port is left out for its option {unknown}; see `tls` and `proxyProtocolFrom`")
+        return None
+    if not is_tls:
+        return {}
+    paths = [posixpath.join(settings.value("crt-base"), it.word(1)) for it in bind.take("crt")]
+    folders = [it for it in paths if it.endswith("/") or Path(it).is_dir() or not _may_be_file(it)]
+    if not is_http or not paths or not all(it.startswith("/") for it in paths) or folders not in ([], paths[-1:]):
+        draft.lose(
+            line, "this port is left out: kubevip ends TLS for HTTP, with files and then one folder, by full paths"
+        )
+        return None
+    tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in folders]}
+    tls["certificateFolder"] = folders and folders[0]
+    if (verify := bind.value("verify")) in ("optional", "required"):
+        authorities = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
+        tls |= {"clientCaFile": authorities, "clientCertificate": verify}
+    return without_empty(tls | _read_protocol(bind, line, settings, draft))
+
+
+def _may_be_file(path: str) -> bool:
+    return Path(path).exists() or "." in posixpath.basename(path).removesuffix(".d")
+
+
+def _read_certificate(path: str) -> Section:
+    return {"certFile": path, **({"keyFile": f"{path}.key"} if Path(f"{path}.key").exists() else {})}
+
+
+def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft) -> Section:
+    """Return the keys for the version of TLS and for the ciphers."""
+    least, offered = bind.value("ssl-min-ver"), bind.value("alpn")
+    if least not in ("", "TLSv1.2", "TLSv1.3"):
+        draft.lose(line, "kubevip lets in no clients with less than TLS 1.2")
+    if offered and offered != "http/1.1":
+        draft.remark(Fate.CHANGED if "http/1.1" in offered else Fate.LOST, line, "clients get HTTP/1.1")
+    if bind.last("ciphersuites"):
+        draft.remark(Fate.CHANGED, line, "TLS 1.3 has OpenSSL's ciphers")
+    ciphers = bind.value("ciphers") or settings.value("ssl-default-bind-ciphers")
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(ciphers or "DEFAULT")
+    except (ssl.SSLError, ValueError):
+        draft.remark(Fate.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
+        ciphers = ""
+    is_newest = least == "TLSv1.3" or (not least and bind.last("no-tlsv12", "force-tlsv13"))
+    return {"leastVersion": "1.3"} if is_newest else {"ciphers": ciphers}

@@ -1,0 +1,226 @@
+"""Converts ACLs and the conditions of rules (configuration manual, 7.1 to 7.4) into tests that kubevip can make.
+
+A condition comes out as alternatives: it holds if all tests of one alternative hold. So each alternative can become a
+route. What is the same for all clients of a port, such as `ssl_fc`, is decided here and leaves no test.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import re
+from collections import defaultdict
+from ipaddress import ip_network
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from attrs import evolve, frozen
+
+from kubevip.errors import ConfigError
+from kubevip_import._draft import Fate, without_empty
+from kubevip_import._files import read_file
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._haproxy.binds import Bind
+    from kubevip_import._haproxy.proxies import Proxy
+    from kubevip_import._statement import Statement
+
+#: kubevip's key for each of HAProxy's ways to match: the word after `-m`, and the end of `path_beg` and its kin.
+MATCHES = {"str": "is", "beg": "begins", "end": "ends", "sub": "contains", "dom": "hasLabels", "found": "begins"}
+#: What a test looks at, by HAProxy's word for it.
+FETCHES = {
+    "path": "path",
+    "url": "path",
+    "method": "method",
+    "src": "source",
+    "hdr": "field",
+    "req.hdr": "field",
+    "req.ssl_sni": "serverName",
+    "req_ssl_sni": "serverName",
+    "ssl_fc": "",
+    "dst_port": "",
+    "always_true": "",
+    "always_false": "",
+}
+PREDEFINED = {
+    "TRUE": "always_true",
+    "FALSE": "always_false",
+    "LOCALHOST": "src 127.0.0.0/8 ::1",
+    **{f"METH_{it}": f"method {it}" for it in ("DELETE", "HEAD", "OPTIONS", "POST", "PUT")},
+    "METH_GET": "method GET HEAD",
+}
+_CRITERION = re.compile(
+    r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
+)
+_MOST_ALTERNATIVES = 1000
+
+
+class UntestableError(Exception):
+    """kubevip cannot test a condition; the message says why."""
+
+
+@frozen(kw_only=True)
+class Test:
+    """One entry of a route's `when`. `of` may also be "serverName"."""
+
+    of: str
+    match: str
+    values: tuple[str, ...]
+    field: str = ""
+    ignores_case: bool = False
+    is_negated: bool = False
+
+    def write(self) -> Section:
+        """Return the test as the configuration has it."""
+        keys = {"of": self.of, "field": self.field, self.match: list(self.values)}
+        return without_empty(keys | {"ignoreCase": self.ignores_case, "negate": self.is_negated})
+
+
+Condition = list[tuple[Test, ...]]
+ALWAYS: Condition = [()]
+NEVER: Condition = []
+
+
+def all_of(conditions: Iterable[Condition]) -> Condition:
+    """Return the condition that holds where all of these do.
+
+    :raises UntestableError: when it has too many alternatives.
+    """
+    factors = list(conditions)
+    if math.prod(map(len, factors)) > _MOST_ALTERNATIVES:
+        raise UntestableError(f"this needs more than {_MOST_ALTERNATIVES} routes")
+    joined = (tuple(dict.fromkeys(itertools.chain(*parts))) for parts in itertools.product(*factors))
+    return [tests for tests in dict.fromkeys(joined) if not any(_negate(it) in tests for it in tests)]
+
+
+def opposite(condition: Condition) -> Condition:
+    """Return the condition that holds where this one does not: each alternative has a test that fails."""
+    return all_of([(_negate(test),) for test in tests] for tests in condition)
+
+
+def _negate(test: Test) -> Test:
+    return evolve(test, is_negated=not test.is_negated)
+
+
+def split_rule(line: Statement) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the words of a rule's action, and those of its condition with the `if` or `unless`."""
+    start = next((at for at, word in enumerate(line.words) if word in ("if", "unless")), len(line.words))
+    return line.words[:start], line.words[start:]
+
+
+class Conditions:
+    """Reads the conditions of one proxy for the clients of one port."""
+
+    def __init__(self, proxy: Proxy, bind: Bind, draft: Draft) -> None:
+        self._bind, self._draft = bind, draft
+        self._acls = defaultdict[str, list["Statement"]](list)
+        for line in proxy.settings.children:
+            if line.word(0) == "acl":
+                self._acls[line.word(1)].append(line)
+
+    def read(self, line: Statement) -> Condition:
+        """Return the condition of a rule.
+
+        :raises UntestableError: when kubevip cannot test it.
+        """
+        if not (words := split_rule(line)[1]):
+            return ALWAYS
+        alternatives: list[list[Condition]] = [[]]
+        rest, is_negated = iter(words[1:]), False
+        for word in rest:
+            is_negated ^= (len(word) - len(name := word.lstrip("!"))) % 2 == 1
+            if name.lower() in ("or", "||"):
+                alternatives.append([])
+            elif name:
+                term = self._read_term(name, rest, line)
+                alternatives[-1].append(opposite(term) if is_negated else term)
+                is_negated = False
+        if not all(alternatives):
+            raise UntestableError("expected a condition")
+        condition = [tests for terms in alternatives for tests in all_of(terms)]
+        return opposite(condition) if words[0] == "unless" else ALWAYS if () in condition else condition
+
+    def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
+        if name == "{":
+            return self._read_acl([*itertools.takewhile(lambda it: it != "}", rest)], line)
+        if name not in self._acls:
+            if name not in PREDEFINED:
+                raise UntestableError("no ACL has this name")
+            return self._read_acl(PREDEFINED[name].split(), line)
+        merged: dict[Test, list[str]] = {}  # lines that differ in their values alone make one test
+        for acl in self._acls[name]:
+            acl.is_handled = True
+            for tests in self._read_acl(acl.words[2:], acl):
+                if not tests:
+                    return ALWAYS
+                merged.setdefault(evolve(tests[0], values=()), []).extend(tests[0].values)
+        return [(evolve(test, values=tuple(values)),) for test, values in merged.items()]
+
+    def _read_acl(self, words: Sequence[str], line: Statement) -> Condition:
+        found = _CRITERION.fullmatch(words[0]) if words else None
+        if found is None or found["fetch"] not in FETCHES:
+            raise UntestableError("kubevip tests host, path, method, fields, the source, and the server name of TLS")
+        fetch, of, field = found["fetch"], FETCHES[found["fetch"]], found["field"] or ""
+        match, ignores_case, values = self._read_patterns(list(words[1:]), found["match"] or "str", line)
+        if not of:
+            return ALWAYS if self._holds(fetch, match, values) else NEVER
+        if found["lower"] and not ignores_case:
+            values, ignores_case = [it for it in values if it == it.lower()], True
+        if match == "found":
+            values = [""]
+        if (of == "field") != bool(field) or (of in ("source", "method") and match != "str"):
+            raise UntestableError("kubevip cannot test this in this way")
+        if of == "source":
+            values = _read_networks(values)
+        if of == "path":
+            self._check_paths(values, line, is_exact=fetch == "path" or match == "beg")
+        if field.lower() == "host":
+            of, field = "host", ""
+        test = Test(of=of, field=field, match=MATCHES[match], values=tuple(values), ignores_case=ignores_case)
+        return [(test,)] if values else NEVER
+
+    def _read_patterns(self, words: list[str], match: str, line: Statement) -> tuple[str, bool, list[str]]:
+        """Return the way to match, whether case is ignored, and the values."""
+        ignores_case, values = False, list[str]()
+        while words and words[0].startswith("-") and (flag := words.pop(0)) != "--":
+            if flag == "-i" and not values:
+                ignores_case = True
+            elif flag == "-m" and words and words[0] in MATCHES:
+                match = words.pop(0)
+            elif flag == "-f" and words:
+                values += self._read_list(words.pop(0), line)
+            else:
+                raise UntestableError("kubevip matches the whole, a beginning, an end, a part, or labels")
+        return match, ignores_case, values + words
+
+    def _read_list(self, path: str, line: Statement) -> list[str]:
+        try:
+            text = read_file(Path(".", path).absolute()).text
+        except ConfigError:
+            raise UntestableError("the file of its values cannot be read") from None
+        self._draft.remark(Fate.CHANGED, line, "the values of this file are copied")
+        return [it.lstrip() for it in text.split("\n") if it.strip() and not it.startswith("#")]
+
+    def _holds(self, fetch: str, match: str, values: list[str]) -> bool:
+        """Decide a test that has the same result for all clients of the port."""
+        ranges = [re.fullmatch(r"([0-9]{1,5})(?::([0-9]{1,5}))?", it) for it in values]
+        if match != "str" or not all(ranges) or (fetch == "dst_port") != bool(values):
+            raise UntestableError("kubevip cannot test this in this way")
+        if fetch == "dst_port":
+            return any(int(it[1]) <= self._bind.port <= int(it[2] or it[1]) for it in ranges if it)
+        return bool(self._bind.tls) if fetch == "ssl_fc" else fetch == "always_true"
+
+    def _check_paths(self, values: list[str], line: Statement, *, is_exact: bool) -> None:
+        if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
+            raise UntestableError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
+        self._draft.remark(Fate.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule")
+
+
+def _read_networks(values: list[str]) -> list[str]:
+    try:
+        return [str(ip_network(it, strict=False)) for it in values]
+    except ValueError:
+        raise UntestableError("expected addresses or networks") from None

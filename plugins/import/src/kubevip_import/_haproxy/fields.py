@@ -1,0 +1,73 @@
+"""Converts the rules that set, add and delete header fields."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from kubevip_import._draft import Fate, without_empty
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._statement import Statement
+
+#: The fields that kubevip writes by itself, each with a pattern for HAProxy's ways to write the same value.
+_FORWARDED = {
+    "x-forwarded-for": r"%\[src\]|%ci",
+    "x-forwarded-host": r"%\[(req\.)?hdr\([Hh]ost\)\]",
+    "x-forwarded-proto": r"%\[ssl_fc,iif\(https,http\)\]",
+}
+
+
+@define
+class Fields:
+    """What rules do to a message, in the order in which kubevip does it: remove, set, add.
+
+    `port` is the one that clients come to. `needs_own_fields` is set when a rule writes what kubevip writes by itself,
+    though only for clients that it does not trust.
+    """
+
+    port: int
+    needs_own_fields: bool = False
+    _removed: dict[str, str] = field(factory=dict[str, str])
+    _set: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
+    _added: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
+
+    def apply(self, line: Statement, words: Sequence[str], draft: Draft) -> None:
+        """Do what the action of a rule does, after all earlier ones."""
+        action, name, value = (*words[1:], "", "")[:3]
+        key, value = name.lower(), str(self.port) if value in ("%[dst_port]", "%fp") else value
+        if len(words) != (3 if action == "del-header" else 4):
+            draft.lose(line, "kubevip finds a field by its whole name")
+        elif words[0] == "http-request" and re.fullmatch(_FORWARDED.get(key, "(?!)"), value):
+            self._forget(key)
+            self.needs_own_fields = True
+            draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+        elif "%" in value and not line.written:
+            draft.lose(line, "kubevip sets fields to plain text")
+        elif action == "del-header":
+            self._forget(key)
+            self._removed[key] = name
+        elif action == "set-header" or key in self._removed:
+            self._forget(key)
+            self._set[key] = name, value
+        elif key not in self._added:
+            self._added[key] = name, value
+        elif key == "set-cookie":
+            draft.lose(line, "kubevip adds one field of each name")
+        else:
+            self._added[key] = name, f"{self._added[key][1]}, {value}"
+            draft.remark(Fate.CHANGED, line, "fields of one name are joined by commas")
+
+    def write(self) -> Section:
+        """Return the value of `requestHeaders` or `responseHeaders`."""
+        keys = {"set": dict(self._set.values()), "add": dict(self._added.values())}
+        return without_empty({"remove": list(self._removed.values()), **keys})
+
+    def _forget(self, key: str) -> None:
+        for known in (self._removed, self._set, self._added):
+            known.pop(key, None)

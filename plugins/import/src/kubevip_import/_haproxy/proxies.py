@@ -1,0 +1,77 @@
+"""Puts frontends and backends together from their sections and their defaults."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_import._draft import Fate
+from kubevip_import._haproxy.directives import KEPT
+from kubevip_import._haproxy.syntax import PROXIES
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from kubevip_import._draft import Draft
+
+
+@frozen(eq=False)
+class Proxy:
+    """A `frontend`, `backend` or `listen`.
+
+    `settings` has the lines that a reader may keep, those of the defaults first. `servers` has the lines `server` and
+    `default-server`: they stand apart, so that looking a setting up takes no longer with 10,000 servers.
+    """
+
+    section: Statement
+    settings: Statement
+    servers: list[Statement]
+
+    @property
+    def name(self) -> str:
+        """The name that rules use."""
+        return self.section.word(1)
+
+    @property
+    def is_http(self) -> bool:
+        """Whether its mode is `http`."""
+        return self.settings.value("mode") == "http"
+
+    @property
+    def has_servers(self) -> bool:
+        """Whether it names a server."""
+        return any(it.word(0) == "server" for it in self.servers)
+
+    def drop(self, draft: Draft, reason: str) -> None:
+        """Leave the proxy out as a whole."""
+        draft.drop(Fate.LEFT_OUT, self.section, reason)
+
+
+def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, Proxy]]:
+    """Return the frontends, and the backends by name. A `listen` is both."""
+    proxies: dict[tuple[str, ...], Proxy] = {}
+    defaults: dict[str, list[Statement]] = {}
+    for section in root.take("defaults", *PROXIES):
+        parent = section.words[-1] if "from" in section.words else None if section.begins("defaults") else ""
+        lines = [*(defaults.get(parent, []) if parent is not None else []), *section.children]
+        if section.begins("defaults"):
+            defaults[""] = defaults[section.word(1)] = lines
+        elif (first := proxies.get(section.words[:2])) is None:
+            proxies[section.words[:2]] = _make_proxy(section, lines)
+        elif [it.words for it in first.section.walk()] == [it.words for it in section.walk()]:
+            section.children = []  # the other machine's copy
+        else:
+            draft.lose(section, "an earlier section has this name and other lines")
+    frontends = [it for it in proxies.values() if not it.section.begins("backend")]
+    return frontends, {it.name: it for it in proxies.values() if not it.section.begins("frontend")}
+
+
+def _make_proxy(section: Statement, lines: list[Statement]) -> Proxy:
+    servers = [it for it in lines if it.word(0) in ("server", "default-server")]
+    settings = [it for it in lines if it.word(0) not in ("server", "default-server") and _is_kept(it)]
+    settings.sort(key=lambda it: it.written[:1] in (("reqadd",), ("rspadd",)))  # they ran after all other rules
+    return Proxy(section, Statement(section.words, section.file, section.line, settings), servers)
+
+
+def _is_kept(line: Statement) -> bool:
+    return any(" ".join(line.words[:length]) in KEPT for length in (1, 2, 3))

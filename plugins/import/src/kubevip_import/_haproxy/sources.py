@@ -1,0 +1,69 @@
+"""Converts the rules `tcp-request ... accept` and `reject` into the networks whose clients are let in."""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+import re
+from ipaddress import IPv4Address, IPv6Address, collapse_addresses, ip_network, summarize_address_range
+from typing import TYPE_CHECKING
+
+from kubevip_import._haproxy.conditions import ALWAYS, UntestableError, all_of, opposite, split_rule
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_import._draft import Draft
+    from kubevip_import._haproxy.conditions import Condition, Conditions, Test
+    from kubevip_import._haproxy.proxies import Proxy
+
+_HELLO = re.compile(r"tcp-request content accept if \{ req[._]ssl_hello_type 1 \}")
+
+
+def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft) -> Condition:
+    """Return the condition under which a proxy ends a connection; it tests nothing but the source."""
+    rejected: Condition = []
+    for stage in ("tcp-request connection", "tcp-request content"):
+        undecided: Condition | None = ALWAYS  # None: that depends on more than the source
+        for line in proxy.settings.take(f"{stage} accept", f"{stage} reject"):
+            if _HELLO.fullmatch(" ".join(line.words)):
+                undecided = None
+                continue
+            try:
+                condition = conditions.read(line)
+                tests = [it for tests in condition for it in tests]
+                if undecided is None or split_rule(line)[0][3:] or any(it.of != "source" for it in tests):
+                    raise UntestableError("kubevip lets connections in by their source alone")
+                if line.word(2) == "accept":
+                    undecided = all_of([undecided, opposite(condition)])
+                else:
+                    rejected += all_of([undecided, condition])
+            except UntestableError as error:
+                draft.lose(line, str(error))
+    return rejected
+
+
+def list_allowed(rejected: Condition) -> list[str]:
+    """Return the networks of all clients for which a condition on the source does not hold."""
+    return [*_list_allowed(rejected, IPv4Address, 32), *_list_allowed(rejected, IPv6Address, 128)]
+
+
+def _list_allowed(rejected: Condition, address: type[IPv4Address | IPv6Address], bits: int) -> Iterator[str]:
+    """Cut one family's addresses at each edge of a network, and judge each piece by its first address."""
+    edges = {test: _list_edges(test, bits) for tests in rejected for test in tests}
+
+    def is_allowed(number: int) -> bool:
+        inside = {test: bisect.bisect(own, number) % 2 == 1 for test, own in edges.items()}
+        return not any(all(inside[it] != it.is_negated for it in tests) for tests in rejected)
+
+    cuts = sorted({0, 1 << bits, *itertools.chain(*edges.values())})
+    for is_wanted, group in itertools.groupby(itertools.pairwise(cuts), key=lambda piece: is_allowed(piece[0])):
+        if is_wanted:
+            pieces = list(group)
+            yield from map(str, summarize_address_range(address(pieces[0][0]), address(pieces[-1][1] - 1)))
+
+
+def _list_edges(test: Test, bits: int) -> list[int]:
+    """Return, in order, the first address of each network of a family, and the first one after it."""
+    networks = collapse_addresses(it for it in map(ip_network, test.values) if it.max_prefixlen == bits)  # type: ignore[type-var]
+    return [int(it.network_address) + step for it in networks for step in (0, it.num_addresses)]
