@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels image reference charts site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels image reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -100,6 +100,10 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator, from the s
 	$(BIN)/python -m tests.plugins.election_raft.simulator --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.recovery --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.guests --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
+
+judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
+	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
+	$(BIN)/python -m tests.judges keepalived --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
 
 constraints: setup ## Write down the versions that are installed now
 	$(BIN)/python -m pip list --format=freeze | grep -viE '^(kubevip|setuptools)' | sort -f > constraints.txt
