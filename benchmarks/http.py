@@ -111,7 +111,8 @@ SPLICE = {"tuning": "tune.pipesize 1048576\n    tune.bufsize 65536", "options": 
 
 @contextlib.contextmanager
 def process(*command: str) -> Generator[int]:
-    packages = [place for place in sys.path[1:] if not place.startswith(sys.base_prefix)]
+    own = str(Path(__file__).parent)  # there this file would hide the standard module http from the workers
+    packages = [place for place in sys.path[1:] if not place.startswith(sys.base_prefix) and place != own]
     known = {**os.environ, "PYTHONPATH": os.pathsep.join(packages)}  # for an interpreter outside of the environment
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=known) as started:
         try:
