@@ -211,7 +211,8 @@ class ServedListener:
             self._log_level = logging.DEBUG
         self._setup.user = self
         self._pool.admit(self)
-        self._pool.on_failure[self] = self._pool.predecessors.on_report[self] = self._report
+        self._pool.on_failure[self] = self._report
+        self._pool.predecessors.follow(self._listener, self._report)
         self._report()
         logger.log(
             self._log_level,
@@ -243,7 +244,6 @@ class ServedListener:
                     await self._all_closed.wait()
                 await self._pool.predecessors.wait_until_closed(self._listener, OBEY_SECONDS)
         finally:
-            self._pool.predecessors.on_report.pop(self, None)
             self._pool.on_failure.pop(self, None)
             self._pool.troubles.forget(self._logged_as)
             self._pool.forget(self)

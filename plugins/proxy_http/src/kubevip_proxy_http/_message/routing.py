@@ -112,7 +112,8 @@ class Route:
 
     def fits(self, path: bytes, request: Request, source: str, is_loose: bool = False) -> bool:
         """Return whether a request for its host fits; `is_loose`: its `path` is spelt as lenient servers read it."""
-        if (top := self.loose_path if is_loose else self.path) and not is_below(path, top):
+        top = self.loose_path if is_loose else self.path
+        if top and not (path == top or path.startswith(top + b"/")):  # `is_below`, without the time of a call
             return False
         for condition in self._of_path:
             if not condition.holds_for(path, is_loose=is_loose):
@@ -150,17 +151,18 @@ class _HostRoutes:
 
     def __init__(self, routes: Sequence[Route]) -> None:
         self.all = routes
-        anchors = sorted({b"", *(anchor for route in routes for anchor in route.anchors)}, key=len, reverse=True)
-        self._longest_anchor = re.compile(b"|".join(map(re.escape, anchors))).match  # plain texts: no backtracking
-        self._by_anchor: dict[bytes, list[Route]] = {}
+        self._by_anchor: dict[bytes, list[Route]] = {anchor: [] for route in routes for anchor in route.anchors}
+        self._sizes = sorted({*map(len, self._by_anchor)}, reverse=True)
 
     def candidates(self, path: bytes) -> Sequence[Route]:
-        """Return the routes that have an anchor with which `path` begins."""
-        found = self._longest_anchor(path.lower())
-        assert found is not None  # b"" is among them
-        if (routes := self._by_anchor.get(found[0])) is None:
-            routes = self._by_anchor[found[0]] = [it for it in self.all if found[0].startswith(it.anchors)]
-        return routes
+        """Return the routes that have an anchor with which `path` begins; the longest such anchor stands for them."""
+        path, by_anchor = path.lower(), self._by_anchor
+        for size in self._sizes:
+            if (anchor := path[:size]) in by_anchor:
+                if not (routes := by_anchor[anchor]):
+                    routes += (it for it in self.all if anchor.startswith(it.anchors))
+                return routes
+        return ()
 
 
 class Routes:
@@ -203,7 +205,11 @@ class Routes:
             location = b"https://" + name + self._https_port + (request.target if request.target != b"*" else b"/")
             status = 301 if request.method in (b"GET", b"HEAD") else 308  # 308 keeps the method and the body
             return route, target, Refused(status, "this site is served by HTTPS", location)
-        return route, target, route.answer and route.answer.for_request(forwarding.host, request.target)
+        return (
+            route,
+            target,
+            None if route.answer is None else route.answer.for_request(forwarding.host, request.target),
+        )
 
     def find(self, host: bytes, request: Request, source: str) -> tuple[Route, bytes]:
         """Return the route of a request, and its target without dot segments and with the route's prefix.

@@ -73,10 +73,9 @@ class Predecessors:
     def __init__(self, before: Handover | None) -> None:
         self._workers: dict[int, _Worker] = {}
         self._listeners: list[tuple[Endpoint, _Listener]] = []
-        self._has_news = False
+        self._news: set[Endpoint] = set()
         self._results: dict[str, dict[str, str]] = {}
-        self.on_report: dict[object, Callable[[], None]] = {}
-        """The functions to call when the result of `reports` changes, by their owners."""
+        self._on_report: dict[Endpoint, Callable[[], None]] = {}
         if before is None:
             return
         state: Message = dict(before.state)
@@ -97,6 +96,11 @@ class Predecessors:
             self._listeners.append(((it["address"], it["port"]), listener))
             if "question" in it:
                 self._results.setdefault(it["question"], {}).update(it["found"])
+
+    def follow(self, listener: Listener, changed: Callable[[], None]) -> None:
+        """Call `changed` when the result of `reports` for `listener` has changed."""
+        if any(self._of(listener)):
+            self._on_report[_endpoint(listener)] = changed
 
     def results(self, question: str) -> Mapping[str, str]:
         """Return the previous version's results of the checks that ask `question`, by backend; "": it passed."""
@@ -220,7 +224,7 @@ class Predecessors:
         self._workers[index].link.shut()
 
     def _of(self, listener: Listener) -> Iterator[_Listener]:
-        place = (None if listener.address is None else str(listener.address), listener.port)
+        place = _endpoint(listener)
         return (old for there, old in tuple(self._listeners) if there == place)
 
     def _close(
@@ -235,27 +239,32 @@ class Predecessors:
 
     def _note_health(self, message: Message, index: int) -> None:
         traffic = {key: (counts[0], 0, 0) for key, counts in message.get("traffic", {}).items()}  # counters begin anew
-        for _, old in self._listeners:
+        for endpoint, old in self._listeners:
             if old.name == message["id"] and index in old.open_in:
                 old.reports[index] = OldReport(int(message["connections"]), traffic)
-                self._has_news = True
+                self._news.add(endpoint)
 
     async def _pass_reports_on(self) -> None:
         """Report the changes of many listeners together, for as long as there are old workers."""
-        while self._workers or self._has_news:
+        while self._workers or self._news:
             await sleep(END_SECONDS / 2)
-            has_news, self._has_news = self._has_news, False
-            async for callback in in_turns(tuple(self.on_report.values()) if has_news else ()):
-                callback()
+            news, self._news = self._news, set()
+            async for endpoint in in_turns(news & self._on_report.keys()):
+                self._on_report[endpoint]()
+        self._on_report.clear()
 
     def _note_closed(self, name: str, index: int) -> None:
         for each in tuple(self._listeners):
             if each[1].name == name:
                 each[1].open_in.discard(index)
-                self._has_news = True
+                self._news.add(each[0])
                 if not each[1].open_in:
                     each[1].closed.set()
                     self._listeners.remove(each)
+
+
+def _endpoint(listener: Listener) -> Endpoint:
+    return None if listener.address is None else str(listener.address), listener.port
 
 
 def _seconds_left(old: _Listener) -> float:
