@@ -16,6 +16,7 @@ from tests.plugins.proxy_http.bench import request_for
 
 from kubevip import Backend, Section, structure
 from kubevip.errors import ConfigError
+from kubevip.status import problems_of
 from kubevip_proxy_http._config import HttpOptions, wire_options
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._relay.settings import HttpSettings
@@ -308,3 +309,14 @@ async def test_early_answer_reaches_an_upload_by_tls(tmp_path):
         async with open_rig(HTTP, tmp_path) as rig, serving(rig, Backend(address="127.0.0.1", port=port), tls=tls):
             for _ in range(5):
                 assert (await get(rig, method="POST", body=bytes(8 << 20), context=context))[:2] == (413, "too large")
+
+
+def test_dark_route_is_urgent_and_a_broken_file_is_not():
+    routes = [
+        {"name": "api", "backends": 2, "backends_up": 0},
+        {"name": "ping"},
+        {"name": "web", "backends": 2, "backends_up": 1},
+    ]
+    listener = {"name": "shop", "on": "*:80", "is_listening": True, "routes": routes, "warning": "a.pem cannot be used"}
+    found = [(it.kind, it.objects, it.is_urgent) for it in problems_of({"listeners": [listener]})]
+    assert found == [("listener-at-risk", ("shop",), False), ("route-down", ("shop", "api"), True)]

@@ -9,8 +9,9 @@ from random import Random
 import pytest
 
 from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MOST_BYTES, HelloReader
+from kubevip_dataplane.tcp import TcpSettings
 from kubevip_dataplane.worker import encode_header
-from kubevip_proxy_tcp._config import Route, TcpOptions
+from kubevip_proxy_tcp._config import Route, TcpOptions, wire_options
 
 from .bench import Server
 
@@ -127,3 +128,11 @@ def test_failed_check_ends_connections_only_if_asked(make_bench, closes):
     ill.illness = "it answered 503"
     bench.listener.set_backends([ill], 10.0)
     assert bench.end_of(client) == "RST" if closes else bench.is_quiet(client)
+
+
+def test_longest_end_of_a_server_name_wins():
+    names = ("*build.example.org", "*.example.org", "build.example.org")
+    options = TcpOptions(routes=tuple(Route(server_name=name, backends=(name,)) for name in names))
+    routes = TcpSettings(wire_options(options, 1)).routes
+    asked = ("nightly-build.example.org", "a.b.example.org", "build.example.org", "example.org")
+    assert [[*routes.find_backends(name)] for name in asked] == [*([name] for name in names), []]

@@ -27,9 +27,11 @@ _EFFECTS: dict[object, str] = {
 }
 
 #: The keys that a file spells differently from the core's values; "": the value has no key of its own.
-_SPELLINGS = {"protocol": "type", "announcers": "announce", "drainSeconds": "drain", "failBackSeconds": "failBack"}
-_SPELLINGS |= {"prefixLength": "address", "upgradeDrainSeconds": "drain", "backends": "", "hasManyHolders": ""}
-_SPELLINGS |= {"withdrawsWhenUnfit": "whenUnfit"}
+_SPELLINGS = {
+    "protocol": "type", "announcers": "announce", "drainSeconds": "drain", "failBackSeconds": "failBack",
+    "prefixLength": "address", "upgradeDrainSeconds": "drain", "backends": "", "hasManyHolders": "",
+    "withdrawsWhenUnfit": "whenUnfit",
+}  # fmt: skip
 
 Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
 

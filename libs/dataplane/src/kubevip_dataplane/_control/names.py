@@ -172,6 +172,7 @@ class Names:
 
     async def _ask(self, name: str, limiter: CapacityLimiter) -> None:
         is_first = name not in self._due
+        answer: Sequence[str] | OSError = ()
         async with create_task_group() as tg:
             if is_first:
                 tg.start_soon(self._use_saved, name, PATIENCE_SECONDS)

@@ -106,7 +106,8 @@ class RouteWatches:
                     keys.setdefault(written, []).append(str(backend))
         others = keys.keys() - {name for route in self._routes for name in route["backends"]}
         by_name: dict[str, set[str]] = {}
-        for route in (*self._routes, {"name": DEFAULT_ROUTE, "backends": ()}):
+        default: Message = {"name": DEFAULT_ROUTE, "backends": ()}
+        for route in (*self._routes, default):
             names = (route["backends"] or others) if route.get("needsBackends", True) else ()
             by_name.setdefault(route["name"], set()).update(key for name in names for key in keys.get(name, ()))
         yield from ((name, found) for name, found in by_name.items() if found or name != DEFAULT_ROUTE)

@@ -180,7 +180,8 @@ class ServedListener:
         outage = setup.find_outage()
         problems = (report.problem for report in reports if report.problem)
         inherited = self._pool.predecessors.reports(self._listener)
-        self._health.name, self._health.needs_backends = self._listener.name, setup.options.get("needsBackends", True)
+        self._health.name = self._listener.name
+        self._health.needs_backends = bool(setup.options.get("needsBackends", True))
         health = self._health.tell(
             backends,
             down,

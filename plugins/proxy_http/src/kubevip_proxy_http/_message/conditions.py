@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.worker import SourceRanges
 from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, read_loosely
 
 if TYPE_CHECKING:
@@ -20,7 +19,10 @@ _AS_DOTS = bytes.maketrans(b":/?", b"...")
 
 
 class Condition:
-    """Holds if one of `texts` fits `part` of a request by `test`; see `kubevip_proxy_http._route_config.Condition`."""
+    """Holds if one of `texts` fits `part` of a request by `test`; see `kubevip_proxy_http._route_config.Condition`.
+
+    :param has_source: for the part "source": returns whether an address is in the networks of `texts`.
+    """
 
     __slots__ = ("_fits", "_fits_loosely", "_has_source", "_is_negated", "_lines", "anchors", "part")
 
@@ -32,6 +34,7 @@ class Condition:
         field: str = "",
         ignores_case: bool = False,
         is_negated: bool = False,
+        has_source: Callable[[str], bool] | None = None,
     ) -> None:
         self.part, self._is_negated = part, is_negated
         encoded = [normalize_escapes(encode_path(it)) if part == "path" else it.encode() for it in texts]
@@ -39,7 +42,7 @@ class Condition:
         self._fits_loosely = (
             _make_test(test, map(read_loosely, encoded), ignores_case) if part == "path" else self._fits
         )
-        self._has_source = SourceRanges(texts if part == "source" else ()).has
+        self._has_source = has_source
         self._lines = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
         self.anchors = encoded if part == "path" and test in ("is", "begins") and not is_negated else None
         """The texts with one of which each path that fits begins, in any case; None: any path may fit."""
@@ -50,7 +53,7 @@ class Condition:
 
     def holds(self, request: Request, source: str) -> bool:
         """Test any other part of a request that comes from the address `source`."""
-        if self.part == "source":
+        if self._has_source is not None:
             return self._has_source(source) != self._is_negated
         return any(map(self._fits, self._texts_of(request))) != self._is_negated
 

@@ -49,4 +49,5 @@ class BackendTls:
 
 
 def _files_of(tls: Message) -> list[list[str]]:
-    return [files for files in ([tls["caFile"]], tls["certificate"] or [None]) if files[0]]
+    authorities = [[tls["caFile"]]] if tls["caFile"] else []
+    return [*authorities, tls["certificate"]] if tls["certificate"] else authorities

@@ -152,6 +152,10 @@ def _edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
     return FieldEdits(wire["set"], wire["remove"], wire["add"], then) if any(wire.values()) else then
 
 
+def _read_condition(wire: Message) -> Condition:
+    return Condition(**wire, has_source=_members_of(wire["texts"]) if wire["part"] == "source" else None)
+
+
 def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Service]]:
     cookies: dict[frozenset[str], AffinityCookie] = {}
     for own in wire["routes"]:
@@ -162,7 +166,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
             prefix=own["replacePrefix"],
             admits=_members_of(own["sourceRanges"]),
             redirects=own["redirectToHttps"],
-            conditions=[Condition(**it) for it in own["when"]],
+            conditions=[_read_condition(it) for it in own["when"]],
             answer=None if own["answer"] is None else Answer(**own["answer"]),
             is_guard=own["isGuard"] and wire["isInWrittenOrder"],
         )
