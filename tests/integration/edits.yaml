@@ -445,6 +445,11 @@ others:
     onFit: ["true"]
     onStopped: ["true"]
     arguments: keepalived
+    calledAs: VI_1
+    onMaster: ["true"]
+    onBackup: ["true"]
+    onFault: ["true"]
+    whenLate: continue
     privileged: true
     groups: [web]
     timeout: 5s

@@ -41,9 +41,6 @@ PARTS = [name for name in yaml.safe_load(TABLE) if name not in ("base", "shared"
 MANUAL = Path(__file__).parents[2] / "docs" / "edits.md"
 ADDRESS = "192.0.2.7"
 
-#: Keys of a shared class that this provider refuses.
-REFUSED = [("proxy envoy options", "tls.ciphers"), ("proxy envoy options", "tls.certificateFolder")]
-
 #: A route repeats these classes of its load balancer: one edit of the whole section stands for their keys.
 REPEATED = ("routes.healthCheck", "routes.backendTls", "routes.requestHeaders", "routes.responseHeaders")
 
@@ -108,7 +105,6 @@ def test_each_key_has_an_edit():
     table = yaml.safe_load(TABLE)
     edited = {(it["of"], edited_key(edit)) for part in PARTS for it in table[part] for edit in it["edits"]}
     wanted = [(of, key) for of, keys in all_keys().items() for key in sorted(keys)]
-    wanted = [it for it in wanted if it not in REFUSED]
     missing = [
         f"{of}: {key}" for of, key in wanted if not any(it == of and is_within(path, key) for it, path in edited)
     ]

@@ -20,6 +20,7 @@ from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host, make_tenure
 from kubevip_dataplane.options import BackendTls, Certificate, FrontTls
 from kubevip_proxy_envoy.plugin import ENVOY
+from kubevip_proxy_http._config import FrontTls as HttpTls
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http.plugin import HTTP
 from kubevip_proxy_tcp.plugin import TCP
@@ -71,6 +72,9 @@ class Rig:
             drain_seconds=0.0,
             options=self.provider.options(**options),
         )
+
+    def tls(self, file):
+        return (HttpTls if self.provider is HTTP else FrontTls)(certificates=(Certificate(cert_file=file),))
 
     def serve(self, *backends, **more):
         return self.proxy.serve(self.listener(*backends, **more), self.reports.append)
@@ -224,7 +228,7 @@ async def test_changed_files_are_used_and_broken_ones_are_not(provider, tmp_path
 
     async with open_rig(provider, tmp_path) as rig:
         one = rig.backend("one", context=authority.server("127.0.0.1"))
-        tls = FrontTls(certificates=(Certificate(cert_file=front),))
+        tls = rig.tls(front)
         async with rig.serve(one, tls=tls, backend_tls=BackendTls(ca_file=trust)):
             assert not await is_served(authority)
             trust.write_text(authority.file.read_text())
@@ -296,7 +300,7 @@ async def test_standby_knows_that_it_could_not_serve(provider, tmp_path):
     """Without its certificate, or without a backend that passes."""
     certificate = tmp_path / "late.pem"
     async with open_rig(provider, tmp_path) as rig:
-        tls, replica = FrontTls(certificates=(Certificate(cert_file=certificate),)), rig.backend("replica", passes=())
+        tls, replica = rig.tls(certificate), rig.backend("replica", passes=())
         async with rig.proxy.stand_by(
             rig.listener(rig.backend("primary"), check=ONCE, tls=tls), rig.reports.append
         ) as standby:

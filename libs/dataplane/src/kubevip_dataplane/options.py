@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import Duration
-from kubevip_dataplane.pem import FOLDER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -166,22 +165,17 @@ class Certificate:
 class FrontTls:
     """The TLS settings for clients."""
 
-    certificates: tuple[Certificate, ...] = ()
+    certificates: tuple[Certificate, ...]
     """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
     client_ca_file: Path | None = None
     """Authorities (PEM) whose certificates clients have to show; left out: clients show none."""
     client_certificate: Literal["required", "optional"] = "required"
     """With `clientCaFile`: whether a client without a certificate is turned away."""
-    certificate_folder: Path | None = None
-    """A folder of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
-    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
     least_version: Literal["1.2", "1.3"] = "1.2"
     """The oldest version of TLS that clients may speak."""
-    ciphers: str | None = None
-    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
 
     def __attrs_post_init__(self) -> None:
-        if not self.certificates and self.certificate_folder is None:
+        if not self.certificates:
             raise ValueError("certificates lists nothing: clients could be shown none")
 
 
@@ -214,8 +208,6 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
     if front is not None:
         for index, certificate in enumerate(front.certificates):
             yield ("tls", "certificates", index), certificate.files
-        if front.certificate_folder is not None:
-            yield ("tls", "certificateFolder"), (FOLDER, str(front.certificate_folder))
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
     if back.ca_file is not None:

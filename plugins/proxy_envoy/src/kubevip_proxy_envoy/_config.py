@@ -56,7 +56,5 @@ class EnvoyOptions:
         problems += find_bad_numbers(tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000))
         if self.http3 and self.tls is None:
             problems.append("http3: needs tls as well, because HTTP/3 is always encrypted")
-        if self.tls is not None and (self.tls.ciphers or self.tls.certificate_folder):
-            problems.append("tls: ciphers and certificateFolder are for proxy http")
         if problems:
             raise ValueError("; ".join(problems))

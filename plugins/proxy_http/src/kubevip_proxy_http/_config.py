@@ -12,7 +12,6 @@ from kubevip import Duration, RequestCounts
 from kubevip_dataplane.options import (
     BackendTls,
     Certificate,
-    FrontTls,
     RelayOptions,
     check_workers,
     find_bad_numbers,
@@ -22,7 +21,8 @@ from kubevip_dataplane.options import (
     name_routes,
     wire_check,
 )
-from kubevip_dataplane.pem import PLAIN
+from kubevip_dataplane.options import FrontTls as SharedTls
+from kubevip_dataplane.pem import FOLDER, PLAIN
 from kubevip_proxy_http._route_config import Headers, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -47,6 +47,23 @@ class HttpConfig:
 
     def __attrs_post_init__(self) -> None:
         check_workers(self.workers)
+
+
+@frozen(kw_only=True)
+class FrontTls(SharedTls):
+    """The TLS settings for clients, with the keys that only this proxy has."""
+
+    certificates: tuple[Certificate, ...] = ()
+    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
+    certificate_folder: Path | None = None
+    """A folder of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
+    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
+    ciphers: str | None = None
+    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.certificate_folder is None:
+            super().__attrs_post_init__()
 
 
 @frozen(kw_only=True)
@@ -159,6 +176,8 @@ class HttpOptions(RelayOptions):
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with the path of its key."""
         yield from find_pem_files(self.tls, self.backend_tls)
+        if self.tls is not None and self.tls.certificate_folder is not None:
+            yield ("tls", "certificateFolder"), (FOLDER, str(self.tls.certificate_folder))
         for index, route in enumerate(self.routes):
             for path, files in find_pem_files(None, route.backend_tls or BackendTls()):
                 yield ("routes", index, *path), files
