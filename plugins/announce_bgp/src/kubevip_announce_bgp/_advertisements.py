@@ -5,12 +5,16 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
+from kubevip import Cause
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._config import BgpOptions, read_community
 from kubevip_announce_bgp._protocol.table import Route
 
 if TYPE_CHECKING:
     from kubevip import VirtualIP
+
+#: The cause of every tenure by anycast. The announcers know by it that a rank demotes, and outbids no former holder.
+ANYCAST_CAUSE = Cause(why="anycast")
 
 
 def make_routes(vip: VirtualIP) -> list[Route]:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, current_time, sleep
 
-from kubevip import Cause, Following, Handover, Latest, Leading, Lease
+from kubevip import Following, Handover, Latest, Leading, Lease
+from kubevip_announce_bgp._advertisements import ANYCAST_CAUSE
 from kubevip_announce_bgp._config import WhenUnfit
 
 if TYPE_CHECKING:
@@ -32,9 +33,6 @@ _RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS = 4, 0.25
 
 #: See `kubevip.abc.SupportsFitness`.
 _SERVES_NONE, _SERVES_ALL = 1, 50
-
-#: The cause of every tenure. The announcers know by it that a rank demotes this node, and outbids no former holder.
-CAUSE = Cause(why="anycast")
 
 #: Terms of this process: an instance that is opened again must not repeat those of its predecessor.
 _terms = count(1)
@@ -151,7 +149,7 @@ class AnycastElection:
         leading = Leading(
             term=group.term,
             valid_until=self._lease.valid_until,
-            cause=CAUSE,
+            cause=ANYCAST_CAUSE,
             lease=self._lease if group.candidacy.shares_lease else None,
             rank=rank,
             is_draining=is_draining,

@@ -245,7 +245,7 @@ class BgpConfig:
         if len(for_all) > _MOST_PEERS:
             raise ValueError(f"peers: a node has at most {_MOST_PEERS}, and these are {len(for_all)}")
 
-    def describe_connection(self, peer: PeerConfig) -> dict[str, object]:
+    def describe_connection(self, peer: PeerConfig) -> Mapping[str, object]:
         """Return the settings on which a peer's connection and its OPEN message depend, by their keys."""
         inherited = {"asn": (peer.local_asn, self.asn), "routerId": (peer.router_id, self.router_id)}
         return {key: shared for key, (own, shared) in inherited.items() if own is None} | {

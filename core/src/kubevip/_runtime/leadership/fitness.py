@@ -207,7 +207,7 @@ class Fitness:
         if due > time and self._tenure.value is not None and now.rank < (counted or _WELL).rank:
             self._falling[part] = due, now
             self.delays.set(self.delays.value + 1)
-        else:
+        elif now != counted:  # thousands report the same again in a takeover
             self._count(part, now)
 
     def _count_falls(self, until: float) -> None:

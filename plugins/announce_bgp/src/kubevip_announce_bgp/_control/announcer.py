@@ -20,7 +20,7 @@ from attrs import define, field
 
 from kubevip import Handover, Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
-from kubevip_announce_bgp._anycast import CAUSE
+from kubevip_announce_bgp._advertisements import ANYCAST_CAUSE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
@@ -294,7 +294,7 @@ class RouteAnnouncer(ABC):
         assert holding.deadline is not None  # from its beginning on
         lease = {"lease": holding.deadline.number, "until": _until(holding.deadline.source)}
         rank = {"rank": holding.tenure.rank, "is_draining": holding.tenure.is_draining}
-        is_demoted = holding.tenure.cause is CAUSE and holding.tenure.rank is not None
+        is_demoted = holding.tenure.cause is ANYCAST_CAUSE and holding.tenure.rank is not None
         self._worker.send({"do": "hold", "tenure": holding.number, **lease, **rank, "is_demoted": is_demoted})
 
     def _send_routes(self, holding: _Holding, addresses: Sequence[Address]) -> None:
