@@ -22,12 +22,13 @@ import ssl
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
+from typing import Any
 
 import yaml
 from attrs import asdict, evolve
@@ -37,10 +38,11 @@ from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._fence.tables import TICK_SECONDS, table_name
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
 from kubevip_announce_arp._upkeep.kernel import Kernel, Work
-from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES
+from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES, Resource
 from kubevip_k8s_testing.real import find_program
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.host import Host
 from kubevip_lab._network.lab import open_lab, plan
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import run_round, wait_until_ready
@@ -121,7 +123,7 @@ def three_nodes(folder: Path, interval: float):
         yield lab, watch, wait_until_ready(lab, watch, READY_SECONDS)
 
 
-def generation(host) -> int:
+def generation(host: Host) -> int:
     with host.entered(), NftablesSocket() as netlink:
         return netlink.generation()
 
@@ -165,7 +167,7 @@ def loads(folder: Path) -> list[Row]:
     return rows
 
 
-def create(host, kubeconfig: Path, objects) -> None:
+def create(host: Host, kubeconfig: Path, objects: Iterable[tuple[Resource, Mapping[str, object]]]) -> None:
     """Create objects, each given with its resource, as the cluster's administrator."""
     from http.client import HTTPSConnection  # after `report` has moved http.py of this folder out of the way
 
@@ -183,7 +185,7 @@ def create(host, kubeconfig: Path, objects) -> None:
         assert response.status == 201, said
 
 
-def services(numbers: range):
+def services(numbers: range) -> Iterator[tuple[Resource, Mapping[str, object]]]:
     for number in numbers:
         name, ports = f"web{number}", [{"port": 80}]
         pods = [{"addresses": [str(IPv4Address(0x0AF40001 + 2 * number + it))]} for it in (0, 1)]
@@ -192,7 +194,7 @@ def services(numbers: range):
         yield ENDPOINT_SLICES, {"metadata": named, "addressType": "IPv4", "ports": ports, "endpoints": pods}
 
 
-def first_sync(host, kubeconfig: Path, log: Path, pause) -> float:
+def first_sync(host: Host, kubeconfig: Path, log: Path, pause: Callable[[float], object]) -> float:
     """Start kube-proxy, and return how many seconds its first sync of IPv4 takes."""
     arguments = [str(find_program("kube-proxy")), f"--kubeconfig={kubeconfig}", "--proxy-mode=iptables", "--v=2"]
     arguments += ["--hostname-override=node", "--conntrack-max-per-core=0", "--conntrack-min=0"]
@@ -230,7 +232,7 @@ def kube_proxy(folder: Path) -> list[Row]:
     return [evolve(ours, peer="without", ratio=round(ours.median / theirs.median, 2)), theirs]
 
 
-def run(part: str, rounds: int) -> list[dict[str, object]]:
+def run(part: str, rounds: int) -> list[dict[str, Any]]:  # Any: the fields of `Row`
     # In memory: raft's votes would wait for a disk whose interrupts the loads hold up.
     with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
         rows = costs(rounds) if part == "costs" else (loads if part == "loads" else kube_proxy)(Path(folder))

@@ -162,6 +162,7 @@ def judge(seeds, folder: Path) -> dict:
         hosts = [network.add_host(name, ip_address(f"10.77.0.{it}")) for it, name in enumerate(("theirs", "ours"), 70)]
         for host in hosts:
             with host.entered():
+                Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("32768 60999")  # above those of the files
                 haproxy_servers.start(authority, failing)
         seeds = list(seeds)
         for at in range(0, len(seeds), BATCH):

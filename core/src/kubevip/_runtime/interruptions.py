@@ -30,7 +30,7 @@ _EFFECTS: dict[object, str] = {
 _SPELLINGS = {
     "protocol": "type", "announcers": "announce", "drainSeconds": "drain", "failBackSeconds": "failBack",
     "prefixLength": "address", "upgradeDrainSeconds": "drain", "backends": "", "hasManyHolders": "",
-    "withdrawsWhenUnfit": "whenUnfit",
+    "withdrawsWhenUnfit": "whenUnfit", "ownAddress": "bindTo",
 }  # fmt: skip
 
 Item = ResolvedInstance | Group | VirtualIP | LoadBalancer

@@ -203,7 +203,7 @@ class GroupChanges:
                 continue
             self._resuming.discard(group)
             if now is not None and now.is_standing:
-                now = self._known[group] = evolve(now, priority=now.priority or (before and before.priority))
+                now = self._known[group] = evolve(now, priority=now.priority or (before or now).priority)
                 self._add(group, compare(before, now))
             elif before is not None and (now is None or is_last):  # else its candidacy is only being restarted
                 gone = evolve(self._known.pop(group), is_held=False, holder="", reason="", is_standing=False)

@@ -70,6 +70,7 @@ async def _run(agent: Agent, seconds: float, grace_seconds: float) -> None:
             await agent.run(report)
         ended.set()
 
+    asked = current_time()
     async with create_task_group() as tg:
         tg.start_soon(run)
         await sleep(seconds)
