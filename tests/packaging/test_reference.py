@@ -21,6 +21,7 @@ from kubevip._plugins.registry import PluginRegistry
 from kubevip_address_dhcp._config import LeasedIPConfig
 from kubevip_announce_bgp._config import BfdConfig, PeerConfig
 from kubevip_commands._grammar import Syntax, read_grammar
+from kubevip_proxy_http._route_config import Answer, Condition
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import shape as original
 from kubevip_source_file._original.reader import PACKET_KEYS
@@ -66,6 +67,8 @@ def classes() -> dict[str, type[Any]]:
         "Native format: key of a load balancer": native.NativeLoadBalancer,
         "`healthCheck` of a load balancer: key": BackendCheck,
         "key of `sources.dhcp.addresses[]`": LeasedIPConfig,
+        "key of `loadBalancers[].http.routes[].when[]`": Condition,
+        "key of `loadBalancers[].http.routes[].answer`": Answer,
     }
     for name, provider in registry.providers(Kind.CHECK).items():
         found[f"key of `groups.NAME.healthCheck` with `type: {name}`"] = provider.config
