@@ -311,3 +311,16 @@ async def test_standby_knows_that_it_could_not_serve(provider, tmp_path):
             await rig.until(
                 lambda: (rig.problem, rig.reports[-1].is_unusable), ("none of its 1 backends answers", True)
             )
+
+
+async def test_thousand_first_checks_take_few_reports(tmp_path):
+    """Each report costs the control process all backends."""
+    async with open_rig(TCP, tmp_path) as rig:
+        one = rig.backend("one")
+        refusing = [
+            Backend(address=f"127.1.{number // 250}.{number % 250 + 1}", port=one.port) for number in range(999)
+        ]
+        async with rig.serve(*refusing, one, check=BackendCheck(type="tcp", interval=3600, timeout=20)):
+            assert await rig.who() == {"one"}
+            await rig.until(lambda: sum(it.is_up for it in rig.reports[-1].backends), 1)
+            assert len(rig.reports) < 200
