@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 from anyio import create_task_group, current_time, sleep
+from attrs import evolve
 from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
 
 import kubevip_address_dhcp.plugin
@@ -108,6 +109,23 @@ async def test_client_drops_the_address_after_a_refusal(server):
         server.leases.clear()
         await sleep(LEASE_SECONDS / 2)
     assert seen == [FIRST, None, SECOND]
+
+
+@pytest.mark.anyio
+async def test_only_the_server_of_a_lease_can_refuse_it(server):
+    client = Client("web", IDENTITY)
+    async with running(client.run, server, Random(1), lambda: None):
+        await sleep(LEASE_SECONDS / 2)
+    first, renewal = server.requests[1:3]
+    server.leases.clear()
+    own = await server.ask(renewal, 0, 1)
+    other = evolve(own, server=IPv4Address("192.168.0.2"))
+    assert (own.kind, own.answers(renewal), other.answers(renewal), other.answers(first)) == (
+        Kind.NAK,
+        True,
+        False,
+        False,
+    )
 
 
 @pytest.mark.anyio

@@ -2,7 +2,7 @@
 
 Every renewal is the broadcast REQUEST of a client that has restarted (RFC 2131 3.2). Unlike the usual one it is
 answered on a node that does not hold the address. A lease lasts until its end or a refusal, also while the server is
-silent.
+silent. Only its own server can refuse it: any other with another range answers such a request with a NAK (4.3.2).
 """
 
 from __future__ import annotations
@@ -94,6 +94,8 @@ class Client:
             if self.lease is None:
                 offer = await network.ask(evolve(request, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
                 request = evolve(request, address=offer.address, server=offer.server)
+            else:
+                request = evolve(request, leased_by=self.lease.server)
             answer = await network.ask(request, xid, ANSWER_SECONDS)
         except TimeoutError:
             self._note_problem("no DHCP server answers")

@@ -52,6 +52,8 @@ class Request:
     identity: Identity
     address: IPv4Address | None = None
     server: IPv4Address | None = None
+    leased_by: IPv4Address | None = None
+    """In a renewal: the only server whose refusal counts."""
 
 
 @frozen(kw_only=True)
@@ -73,7 +75,9 @@ class Answer:
             return False
         if request.kind is Kind.DISCOVER:
             return self.kind is Kind.OFFER
-        return self.kind is Kind.NAK or (self.kind is Kind.ACK and self.address == request.address)
+        if self.kind is Kind.NAK:
+            return request.leased_by in (None, self.server)
+        return self.kind is Kind.ACK and self.address == request.address
 
 
 def build_request(request: Request, xid: int, sender: bytes) -> bytes:
