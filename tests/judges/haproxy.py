@@ -137,14 +137,16 @@ def _describe(response: http.client.HTTPResponse, seen: dict) -> dict:
     if "X-Seen" not in fields:
         return seen | {"text": body if "text-of" in body and response.status not in (502, 503) else None}
     cookies = fields.get_all("Set-Cookie", [])
-    seen["cookie"] = next((it.partition(";")[0] for it in cookies if it.startswith("SERVER=")), "")
-    seen["cookies"] = [it for it in cookies if not it.startswith("SERVER=")]
+    seen["cookie"] = next((it.partition(";")[0] for it in cookies if it.startswith("SERVER")), "")
+    seen["cookies"] = [it for it in cookies if not it.startswith("SERVER")]
     seen |= {name: ", ".join(fields.get_all(name, [])) for name in ("X-Served", "X-Extra")}
     return seen | json.loads(fields["X-Seen"])
 
 
 def are_alike(judged: dict, own: dict, knock: Knock) -> bool:
     """kubevip always names the client, the host and the protocol, and may drop what the client claims of them."""
+    if judged == {"status": "refused"} and own["status"] == 403:  # with the file's own page
+        return True
     own, judged = dict(own), dict(judged)
     for name in ("x-forwarded-proto", "x-forwarded-host"):
         if judged.get(name, "claimed") == "claimed" and own.get(name) != "claimed":

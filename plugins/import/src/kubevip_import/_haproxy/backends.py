@@ -183,11 +183,11 @@ def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
     options = set(line.words[2:])
     if not any(values) and "dynamic" not in options:
         draft.remark(Fate.LEFT_OUT, line, "no server has a value for this cookie, so it binds no client")
-    elif len(values) == 1:
-        draft.remark(Fate.CHANGED, line, "one server needs no cookie; clients of a changed cookie may have to sign in")
-    elif "insert" not in options or "domain" in options or not re.fullmatch(r"[\w-]{1,64}", line.word(1), re.ASCII):
-        draft.lose(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
-    else:
+    elif "insert" in options and "domain" not in options and re.fullmatch(r"[\w-]{1,64}", line.word(1), re.ASCII):
         draft.remark(Fate.CHANGED, line, "the cookie gets new values, so each client may change its backend once")
         return line.word(1)
+    elif len(values) == 1:
+        draft.remark(Fate.CHANGED, line, "one server needs no cookie; clients of a changed cookie may have to sign in")
+    else:
+        draft.lose(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
     return ""
