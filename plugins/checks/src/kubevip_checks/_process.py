@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 #: The kernel keeps so many bytes of a process's name (TASK_COMM_LEN, less its terminator).
 NAME_BYTES = 15
 
-#: How often a process is looked at where the kernel has no pidfd (before Linux 5.3).
+#: How often a process is looked at where the kernel (before 5.3) or this build of Python has no pidfd.
 POLL_SECONDS = 0.05
 
 
@@ -79,7 +79,7 @@ async def _wait_for_end(pid: int) -> None:
     if sys.platform == "linux":
         try:
             descriptor = os.pidfd_open(pid)
-        except OSError:  # it has just ended, or the kernel is old
+        except (OSError, AttributeError):  # it has just ended, or there is no pidfd
             while _name_of(pid) is not None:
                 await sleep(POLL_SECONDS)
             return

@@ -25,7 +25,7 @@ from kubevip_dataplane.worker import IGNORED_SIGNALS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-#: How often a process is polled where the kernel has no pidfd (before 5.3).
+#: How often a process is polled where the kernel (before 5.3) or this build of Python has no pidfd.
 _POLL_SECONDS = 0.05
 
 
@@ -66,7 +66,7 @@ class WorkerProcess:
             finally:
                 signal.pthread_sigmask(signal.SIG_SETMASK, before)
         self._pidfd: int | None = None
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, AttributeError):
             self._pidfd = os.pidfd_open(self._process.pid)
 
     @property
