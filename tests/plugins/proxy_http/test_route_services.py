@@ -85,6 +85,8 @@ def test_guard_that_would_miss_is_refused(keys):
         ({"of": "host", "ends": [":8443"]}, {"host": b"a.test:8443"}, {"host": b"a.test"}),
         ({"of": "host", "hasLabels": ["shop.test"]}, {"host": b"www.shop.test:80"}, {"host": b"myshop.test"}),
         ({"of": "method", "is": ["POST"]}, {"method": b"POST"}, {}),
+        ({"of": "source", "is": ["192.0.2.1", "2001:DB8::1"]}, {"source": "192.0.2.1"}, {}),
+        ({"of": "source", "is": ["192.0.2.0/255.255.255.0"]}, {"source": "192.0.2.1"}, {}),
         ({"of": "source", "is": ["10.0.0.0/8"], "negate": True}, {"source": "192.0.2.1"}, {}),
         (
             {"of": "field", "field": "connection", "is": ["upgrade"], "ignoreCase": True},

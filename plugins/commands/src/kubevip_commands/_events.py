@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from typing import TYPE_CHECKING
 
@@ -20,7 +21,9 @@ REST_SECONDS = 0.0001
 def print_events(socket: Path, group: str | None) -> None:
     """Print the state of each group, and then its changes, until interrupted or until nobody reads them."""
     known: Mapping[str, GroupRow] = {}
-    for groups in follow(socket, group):
+    for number, groups in enumerate(follow(socket, group)):
+        if group and not groups and number == 0:
+            print(f"no running daemon has a group {group!r}; waiting for it", file=sys.stderr)
         for change in compare(known, groups):
             print(json.dumps({"time": round(time.time(), 3), **change}), flush=True)  # noqa: TID251 -- only shown
         known = groups

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -261,7 +261,7 @@ def _condition(condition: Condition) -> Message:
     return {
         "part": condition.of,
         "test": test,
-        "texts": texts,
+        "texts": [str(ip_network(it)) for it in texts] if condition.of == "source" else texts,
         "field": condition.field_name,
         "ignores_case": condition.ignore_case,
         "is_negated": condition.negate,

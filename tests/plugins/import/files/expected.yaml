@@ -57,7 +57,8 @@ loadBalancers:
     requestTimeout: 60s
     routeOrder: written
     routes:
-    - answer: {status: 301, scheme: https}
+    - name: line 19
+      answer: {status: 301, scheme: https}
 - name: site-443
   type: http
   port: 443
@@ -82,14 +83,16 @@ loadBalancers:
       - {certFile: /etc/ssl/site.pem}
     routeOrder: written
     routes:
-    - when:
+    - name: api
+      when:
       - of: host
         is: [Shop.example.org]
         ignoreCase: true
       - of: path
         begins: [/api]
       backends: ['198.51.100.31:9000']
-    - backends: ['198.51.100.21:8080', 'web2.example.org:8080']
+    - name: web
+      backends: ['198.51.100.21:8080', 'web2.example.org:8080']
 - name: cache
   type: tcp
   port: 6379

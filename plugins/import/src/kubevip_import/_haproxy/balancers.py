@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, without_empty, write_duration
+from kubevip_import._draft import Fate, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import Answers
 from kubevip_import._haproxy.backends import Pool, read_pool
 from kubevip_import._haproxy.rules import Rules
@@ -133,13 +133,13 @@ class Balancer:
     ) -> Section:
         frontend, draft = self._frontend, self._draft
         written = [
-            {"when": [it.write() for it in route.tests], "answer": route.answer}
+            {"name": _name_of(route), "when": [it.write() for it in route.tests], "answer": route.answer}
             | ({"backends": [*pools[route.backend].servers], **own[route.backend]} if route.backend else {})
             for route in routes
         ]
         answers = Answers([frontend, *[*pools][-1:]], draft)
         if not routes or routes[-1].tests:
-            written.append({"answer": Answers([frontend], draft).read_error(503)})
+            written.append({"name": "no backend", "answer": Answers([frontend], draft).read_error(503)})
         elif routes[-1].backend and all(it.answer for it in routes[:-1]):
             written.pop()  # requests that take no route go to the backends that no route names
         has_sources |= any(it.of == "source" for route in routes for it in route.tests)
@@ -207,3 +207,8 @@ class Balancer:
             self._draft.remark(Fate.LOST, route.line, "TCP is routed by a server name, or by its end")
             return []
         return names
+
+
+def _name_of(route: Route) -> str:
+    """Return a route's name for the status: that of its backend, or the place of its rule."""
+    return make_name(route.backend.name) if route.backend else f"line {route.line.line}"
