@@ -2,8 +2,8 @@
 
 A group is opened by its own key, or, where its election renews one lease for many groups, by a gate for that lease: a
 renewal then costs the same however many groups there are. So does a plan, because it skips the groups that rest.
-A plan is the list of keys to open and to close that the reconciler hands to the kernel's thread for one turn. A key that
-nobody renews runs out in the kernel before its lease ends; none of the steps below is needed for that.
+A plan is the list of keys to open and to close that the reconciler hands to the kernel's thread for one turn. A key
+that nobody renews runs out in the kernel before its lease ends; none of the steps below is needed for that.
 
 A group is in one of these states:
 
