@@ -56,6 +56,8 @@ start_qemu() { # NODE
         -serial "file:$files.console" -monitor "unix:$files.monitor,server,nowait" \
         -chardev "socket,id=agent,path=$files.agent,server=on,wait=off" \
         -device virtio-serial-pci -device virtserialport,chardev=agent,name=org.qemu.guest_agent.0
+    # Where the kernel schedules by sessions, niceness counts only within one (sched(7)).
+    echo -10 2>/dev/null >"/proc/$(cat "$files.pid")/autogroup" || true
 }
 
 run() { # NODE COMMAND: standard input goes to the command
