@@ -226,6 +226,7 @@ def test_node_that_forwards_nothing_says_so() -> None:
         said: list[ListenerHealth] = []
         async with proxy.serve(listener("udp", 4, scene.backend("a")), said.append):
             await until(lambda: bool(said[-1].problem), True)
+            assert said[-1].is_unusable  # so a node that forwards gets the address
             return said[-1].problem
 
     assert play(act) == (

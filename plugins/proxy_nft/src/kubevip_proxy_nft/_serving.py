@@ -174,12 +174,15 @@ class KernelListener:
         tally, traffic = self._tally, dict[str, Traffic]()
         for end, backend in self._known().items():
             traffic[str(backend)] = tally.of(end_of(*end), has_bytes=not self._table.has_flowtable)
+        used = {str(it) for it in self._backends if it.weight}
+        is_dark = self._listener.health_check is not None and bool(used) and used <= self._down.keys()
         self._health.tell(
             self._backends,
             self._down,
             connections=tally.connections,
             accepted=tally.accepted,
             problem=problem,
+            is_unusable=is_dark or (bool(problem) and bool(self._settings.find_lack_of_forwarding(self._balanced))),
             traffic=traffic,
             warning=self._watch.find_warning(),
         )

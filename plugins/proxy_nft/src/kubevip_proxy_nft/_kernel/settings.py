@@ -56,17 +56,20 @@ class Settings:
         finding = self._finding(balanced)
         return "" if finding is None else _conditions.show(finding)
 
-    def _finding(self, balanced: Balanced) -> Finding | None:
-        conditions = self._conditions
-        off = {version for version, is_on in conditions.forwards.items() if not is_on}
+    def find_lack_of_forwarding(self, balanced: Balanced) -> Finding | None:
+        """Return the finding if the kernel passes nothing on to some backend of a listener."""
+        off = {version for version, is_on in self._conditions.forwards.items() if not is_on}
         stuck = {ip.version for it in balanced.targets if (ip := it.address).version in off and not is_local(ip)}
-        if (found := _conditions.forwarding(conditions, stuck)) is not None:
+        return _conditions.forwarding(self._conditions, stuck)
+
+    def _finding(self, balanced: Balanced) -> Finding | None:
+        if (found := self.find_lack_of_forwarding(balanced)) is not None:
             return found
         if balanced.address is not None and balanced.address.version == 4:
             device = self._machine.device_for(balanced.address)
             if (strict := self._strict_filter(device)) is not None:
                 return strict
-        return _conditions.full_table(conditions) if self._is_nearly_full else None
+        return _conditions.full_table(self._conditions) if self._is_nearly_full else None
 
     def _strict_filter(self, device: str) -> Finding | None:
         if device not in self._strict:
