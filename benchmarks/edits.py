@@ -55,15 +55,20 @@ listen bench
 Edit = Callable[[int], None]
 
 
+def is_made(sock: socket.socket) -> bool:
+    with sock:
+        return True
+
+
 @contextlib.contextmanager
 def process(*command: str | Path, port: int) -> Generator[None]:
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as started:
         try:
-            wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None, f"port {port}")
+            wait_until(lambda: is_made(socket.create_connection(("127.0.0.1", port))), f"port {port}")
             yield
         finally:
             started.terminate()
-    wait_until(lambda: socket.create_server(("", port)).close() is None, f"the end of the workers on port {port}")
+    wait_until(lambda: is_made(socket.create_server(("", port))), f"the end of the workers on port {port}")
 
 
 @contextlib.contextmanager

@@ -22,7 +22,7 @@ import ssl
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -43,12 +43,12 @@ from kubevip_k8s_testing.real import find_program
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.host import Host
-from kubevip_lab._network.lab import open_lab, plan
+from kubevip_lab._network.lab import Lab, open_lab, plan
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import run_round, wait_until_ready
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, open_api_server
 from kubevip_lab._subjects.kubevip import prepare_kubevip
-from kubevip_lab._watch.watch import open_watch
+from kubevip_lab._watch.watch import Watch, open_watch
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 
@@ -114,7 +114,7 @@ def takeover(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
 
 
 @contextmanager
-def three_nodes(folder: Path, interval: float):
+def three_nodes(folder: Path, interval: float) -> Generator[tuple[Lab, Watch, str]]:
     """Yield a lab, a watch that asks at this interval, and the holder."""
     with (
         open_lab(plan(), partial(prepare_kubevip, directory=folder, form="native")) as lab,
