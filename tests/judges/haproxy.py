@@ -131,7 +131,7 @@ class Clients:
 
 def _describe(response: http.client.HTTPResponse, seen: dict) -> dict:
     body, fields = response.read().decode(), response.headers
-    if response.status == 403 and "text-of" not in body:  # kubevip answers so where HAProxy closes
+    if response.status in (401, 403) and "text-of" not in body:  # kubevip answers so where HAProxy closes
         return {"status": "refused"}
     seen |= {"status": 503 if response.status == 502 else response.status, "location": fields["Location"]}
     if "X-Seen" not in fields:

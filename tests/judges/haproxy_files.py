@@ -30,7 +30,13 @@ _TESTS = (
     *_SOURCE_TESTS,
     *("hdr(host) -i shop.example.org", "hdr(host) shop.example.org other.test", "req.hdr(Host),lower shop.example.org"),
     *("hdr_dom(host) -i example.net", "hdr_dom(host) shop", "hdr_end(host) example.net", "hdr_beg(host) -i shop."),
-    *("hdr_sub(host) example", "hdr(host) -m end .org", "hdr(host) -m dom example.org", "hdr(host) -m str other.test"),
+    *(
+        "hdr(host) other\\.test",
+        "hdr_sub(host) example",
+        "hdr(host) -m end .org",
+        "hdr(host) -m dom example.org",
+        "hdr(host) -m str other.test",
+    ),
     *("path /api /up", "path_beg /api", "path_beg -i /api/ /static", "path_end .php .css", "path_sub admin"),
     *("path -m beg /.well-known/acme/", "path -m sub -- /v1", "url_beg /admin", "method POST", "method GET PUT"),
     *("hdr_sub(User-Agent) -i bot", "hdr_beg(user-agent) curl", "hdr(X-Mode) -m found", "hdr(X-Mode) -i b"),
@@ -54,6 +60,7 @@ _FIELDS = (
     *("http-request add-header x-two more", "reqadd X-Two:\\ old", "http-request set-header X-Two tls if { ssl_fc }"),
     *("http-response set-header X-Served set", "http-response add-header X-Served added", "rspadd X-Extra:\\ old"),
     *("http-response del-header X-Served", "http-response add-header Set-Cookie edge=1"),
+    "http-request del-header X-Forwarded-For\noption forwardfor",
     *("http-request del-header X-Forwarded-Proto", "http-request set-header X-Forwarded-Host %[req.hdr(host)]"),
     *("http-request set-header X-Forwarded-Proto https", "http-request set-header X-Forwarded-For %[src]"),
     *(
@@ -66,6 +73,7 @@ _FIELDS = (
 _CHECKS = (
     ("", "check"),
     ("option httpchk", "check"),
+    ("http-check expect status 200", "check"),
     ("option httpchk /health", f"check port {servers.HTTP_TOO}"),
     ("option httpchk HEAD /health HTTP/1.0", "check"),
     ("option httpchk GET /by-host HTTP/1.1\nhttp-check send hdr Host inside.example", "check"),
@@ -182,6 +190,7 @@ class _Writer:
         self._maybe(0.15, "ssl-default-bind-options ssl-min-ver TLSv1.3", "ssl-default-bind-ciphers ECDHE+AES256")
         self._add("resolvers dns", "nameserver here 127.0.0.1:53")
         self._add("defaults", "timeout connect 5s", "timeout client 15min", "timeout server 30s")
+        self._maybe(0.15, "option httpchk GET /missing", "option httpchk\nhttp-check send meth GET uri /only-options")
         self._maybe(0.3, "errorfile 503 {folder}/503.http", "errorfile 403 {folder}/403.http")
         for number in range(rng.randint(1, 3)):
             is_http = rng.random() < 0.75
@@ -244,6 +253,7 @@ class _Writer:
         kind = "http" if is_http else "name" if is_by_name else "tcp"
         if is_http:
             self._maybe(0.25, "monitor-uri /up")
+            self._maybe(0.1, "stats uri /admin\nstats auth judge:secret")
             for _ in range(rng.choice((0, 1, 2, 3))):
                 condition = self._condition()
                 self._add(f"use_backend {self._choose_backend(kind)} {condition}")

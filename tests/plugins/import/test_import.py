@@ -307,6 +307,7 @@ def test_second_backup_waits_for_the_first() -> None:
         "http-request deny if { hdr(X-One) a }",
         "http-request deny if nobody",
         "http-request auth",
+        "stick match dst",
         "http-request set-header X-Two b if { path / }",
         "http-request set-header X-Real-IP %[src]",
         "http-request set-header X-Two ${HOME}",
@@ -341,6 +342,44 @@ def test_global_line_that_is_not_about_the_process_is_lost(line) -> None:
 def test_what_clients_say_of_themselves_is_passed_on_unless_it_would_be_believed(lines, is_trusted) -> None:
     config, _ = run(LISTEN % (f"mode http\n{lines}", ""))
     assert ("trustedProxies" in config["loadBalancers"][0]["http"]) == is_trusted
+
+
+def test_listen_that_is_only_a_backend_loses_no_guard_in_silence() -> None:
+    text = (
+        "frontend f\nbind :80\ndefault_backend app\nlisten app\nmode http\nhttp-request auth\nserver s 192.0.2.81:80\n"
+    )
+    assert run(text)[1] == ["http-request auth"]
+
+
+def test_rules_for_connections_stay_with_their_port() -> None:
+    guarded = LISTEN % ("tcp-request connection reject unless { src 10.0.0.0/8 }", "")
+    config, _ = run(guarded + "frontend f\nbind :81\ndefault_backend shop\n")
+    assert [it["tcp"].get("sourceRanges") for it in config["loadBalancers"]] == [["10.0.0.0/8"], None]
+
+
+def test_server_name_that_never_wins_or_leads_nowhere_gives_its_servers_no_clients() -> None:
+    rules = ["tcp-request inspect-delay 5s", "tcp-request content accept if { req.ssl_hello_type 1 }"]
+    for backend, name in (("app", "-m end .example.org"), ("admin", "admin.example.org"), ("hole", "b.test")):
+        rules.append(f"use_backend {backend} if {{ req.ssl_sni {name} }}")
+    backends = "backend app\nserver s 192.0.2.82:1\nbackend admin\nserver s 192.0.2.83:1\nbackend hole\n"
+    config, lost = run(LISTEN % ("\n".join(rules), "") + backends)
+    assert ([it["address"] for it in config["loadBalancers"][0]["backends"]], lost) == (
+        ["192.0.2.82", "192.0.2.81"],
+        rules[-1:],
+    )
+
+
+def test_page_of_statistics_takes_no_other_line_with_it() -> None:
+    page = "listen page\nmode http\nbind :90\nstats uri /stats\n"
+    config, lost = run(page + "monitor-uri /up\nlog-forward sys\nbind :514\n")
+    assert [it["answer"]["status"] for it in config["loadBalancers"][0]["http"]["routes"]] == [200, 403, 503]
+    assert (lost, run(page)[0].get("loadBalancers")) == (["log-forward sys", "bind :514"], None)
+
+
+def test_port_of_a_whole_family_beside_one_of_its_addresses_is_lost() -> None:
+    assert run(LISTEN % ("", "") + "listen two\nbind 127.0.0.1:80\nserver s 192.0.2.82:80\n")[1] == [
+        "bind 127.0.0.1:80"
+    ]
 
 
 def test_work_grows_with_the_number_of_servers_and_no_faster(monkeypatch) -> None:

@@ -120,12 +120,18 @@ class Draft:
         vips = self.sections["virtualIPs"].items()
         return next((name for name, vip in vips if vip["address"].partition("/")[0] == str(address)), "")
 
+    def _overlap(self, one: str, other: str) -> bool:
+        """Return whether two entries of `bindTo` have an address in common."""
+        vips = self.sections["virtualIPs"]
+        versions = {":" in (vips[it]["address"] if it in vips else it) for it in (one, other)}
+        return one == other or "all" in (one, other) or (len(versions) == 1 and bool({"0.0.0.0", "::"} & {one, other}))
+
     def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
         """Add a load balancer, unless an earlier one listens there."""
         places = balancer["bindTo"]
         wanted = {places} if isinstance(places, str) else set[str](places)
         taken = self._ports.setdefault((balancer["type"] == "udp", balancer["port"]), set())
-        if taken and ("all" in taken | wanted or taken & wanted):
+        if any(self._overlap(one, other) for one in wanted for other in taken):
             self.remark(Fate.LOST, origin, f"another load balancer has port {balancer['port']} there")
             return
         taken |= wanted

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip_import._draft import Fate, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import Answers
 from kubevip_import._haproxy.backends import Pool, read_pool
-from kubevip_import._haproxy.rules import Rules
+from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
 from kubevip_import._haproxy.syntax import read_timeout
 
@@ -19,7 +21,6 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.binds import Bind
     from kubevip_import._haproxy.conditions import Condition
     from kubevip_import._haproxy.proxies import Proxy
-    from kubevip_import._haproxy.rules import Route
     from kubevip_import._statement import Statement
 
 #: The keys that a route may have for itself, by the type of its load balancer.
@@ -46,7 +47,7 @@ class Balancer:
         """Return the load balancer, given the backend of each rule; None if the port lets nobody in."""
         routes = self._rules.list_routes(targets)
         pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
-        routes = [it for it in routes if it.backend is None or pools[it.backend].servers]
+        routes = self._choose_reachable(routes, pools)
         pools = {it.backend: pools[it.backend] for it in routes if it.backend}
         rejected = self._read_rejected(routes, [*pools])
         if rejected and not (allowed := list_allowed(rejected)):
@@ -64,10 +65,28 @@ class Balancer:
         elif self._type == "tcp":
             keys["routes"] = self._write_tcp_routes(routes, pools, own)
         else:
-            keys |= self._write_http(routes, pools, own, has_sources=bool(rejected or shared.get("clientAffinity")))
+            keys |= self._write_http(routes, pools, own, has_sources=bool(rejected))
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.places}
         balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
         return without_empty(balancer | {self._type: without_empty(keys)})
+
+    def _choose_reachable(self, routes: list[Route], pools: Mapping[Proxy, Pool]) -> list[Route]:
+        """Return the routes that lead somewhere.
+
+        In TCP kubevip takes the most special name, and HAProxy the first. So a name below an earlier one is dropped,
+        and each route that is left tests its names as kubevip writes them.
+        """
+        chosen, taken = list[Route](), set[str]()
+        for route in routes:
+            if route.backend and not pools[route.backend].servers:
+                if route.tests:
+                    self._draft.remark(Fate.LOST, route.line, "this backend has no server, so its clients go elsewhere")
+            elif self._type == "http" or not route.tests:
+                chosen.append(route)
+            elif names := [it for it in self._list_names(route) if taken.isdisjoint(_list_covering(it))]:
+                taken.update(names)
+                chosen.append(evolve(route, tests=(evolve(route.tests[0], values=tuple(dict.fromkeys(names))),)))
+        return chosen
 
     def _read_pool(self, backend: Proxy) -> Pool:
         pool = read_pool(backend, self._frontend, self._bind.port, self._settings, self._draft)
@@ -142,6 +161,7 @@ class Balancer:
             written.append({"name": "no backend", "answer": Answers([frontend], draft).read_error(503)})
         elif routes[-1].backend and all(it.answer for it in routes[:-1]):
             written.pop()  # requests that take no route go to the backends that no route names
+        has_sources |= any(it.keys.get("clientAffinity") for it in pools.values())
         has_sources |= any(it.of == "source" for route in routes for it in route.tests)
         largest = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
         return {
@@ -171,25 +191,18 @@ class Balancer:
     def _write_tcp_routes(
         self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]
     ) -> list[Section]:
-        """Return the routes by server name. kubevip takes the most special one, so those that never won are dropped."""
-        written: dict[str, Section] = {}
+        written: list[Section] = []
         default = routes[-1].backend if not routes[-1].tests else None
         for route in routes:
             if route.backend is None or not route.tests:
                 continue
-            for name in self._list_names(route):
-                above = (f"*{name[at:]}" for at in range(len(name)))
-                if not any(it in written for it in (name, *above)):
-                    written[name] = {
-                        "serverName": name,
-                        "backends": [*pools[route.backend].servers],
-                        **own[route.backend],
-                    }
+            keys = {"backends": [*pools[route.backend].servers], **own[route.backend]}
+            written += [without_empty({"serverName": name, **keys}) for name in route.tests[0].values]
             if default and pools[default].servers.keys() & pools[route.backend].servers.keys():
                 self._draft.remark(Fate.LOST, route.line, "a server that a route names gets no clients of the default")
         if default and any(own[default].values()):
             self._draft.remark(Fate.LOST, default.section, "the default backend of TCP has the check of all others")
-        return [without_empty(it) for it in written.values()]
+        return written
 
     def _list_names(self, route: Route) -> list[str]:
         test, settings = route.tests[0], self._frontend.settings
@@ -207,6 +220,11 @@ class Balancer:
             self._draft.remark(Fate.LOST, route.line, "TCP is routed by a server name, or by its end")
             return []
         return names
+
+
+def _list_covering(name: str) -> list[str]:
+    """Return a server name, and each pattern that it fits."""
+    return [name, *(f"*{name[at:]}" for at in range(len(name)))]
 
 
 def _name_of(route: Route) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import os
 import posixpath
 import re
 import ssl
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -98,7 +98,7 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
     if not is_tls:
         return {}
     paths = [posixpath.join(settings.value("crt-base"), it.word(1)) for it in bind.take("crt")]
-    folders = [it for it in paths if it.endswith("/") or Path(it).is_dir() or not _may_be_file(it)]
+    folders = [it for it in paths if it.endswith("/") or os.path.isdir(it) or not _may_be_file(it)]
     if not is_http or not paths or not all(it.startswith("/") for it in paths) or folders not in ([], paths[-1:]):
         draft.lose(
             line, "this port is left out: kubevip ends TLS for HTTP, with files and then one folder, by full paths"
@@ -113,11 +113,11 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
 
 
 def _may_be_file(path: str) -> bool:
-    return Path(path).exists() or "." in posixpath.basename(path).removesuffix(".d")
+    return os.path.exists(path) or "." in posixpath.basename(path).removesuffix(".d")
 
 
 def _read_certificate(path: str) -> Section:
-    return {"certFile": path, **({"keyFile": f"{path}.key"} if Path(f"{path}.key").exists() else {})}
+    return {"certFile": path, **({"keyFile": f"{path}.key"} if os.path.exists(f"{path}.key") else {})}
 
 
 def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft) -> Section:

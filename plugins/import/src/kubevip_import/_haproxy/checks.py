@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from kubevip_import._draft import Fate, without_empty, write_pace
 from kubevip_import._haproxy.syntax import read_options, read_seconds
+from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
-    from kubevip_import._statement import Statement
 
 _KINDS = ("httpchk", "tcp-check", "ssl-hello-chk", "smtpchk", "mysql-check", "pgsql-check", "redis-check")
 _CHECKS = tuple(f"option {kind}" for kind in _KINDS)
@@ -27,6 +27,14 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
             draft.remark(Fate.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
         return None
     kind = option.word(1) if option else ""
+    if option and any(_is_own(it, settings) for it in (option, *steps)):
+        for unused in (it for it in steps if not _is_own(it, settings)):
+            draft.remark(Fate.LEFT_OUT, unused, "a backend with a check of its own takes no step from its defaults")
+        steps = [it for it in steps if _is_own(it, settings)]
+        if kind == "httpchk" and not _is_own(option, settings):  # its request is such a step, too
+            option = Statement(option.words[:2], option.file, option.line)
+            if not any(it.word(1) == "send" for it in steps):
+                draft.lose(steps[0], "HAProxy 2.6 sends no request then; write `option httpchk` into this backend")
     for unused in (*settings.take(*_CHECKS)[:-1], *steps):
         if unused.word(0) != {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind):
             draft.remark(Fate.LEFT_OUT, unused, "HAProxy runs only the last kind of check that a backend names")
@@ -44,6 +52,11 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
     timeout = read_seconds(settings.last("timeout check"), draft)
     rise, fall = (draft.read_integer(server.last(key), 1, 100) for key in ("rise", "fall"))
     return without_empty(check) | write_pace(interval, timeout, rise=rise or 2, fall=fall or 3)
+
+
+def _is_own(line: Statement, proxy: Statement) -> bool:
+    """Return whether a line stands in the section of a proxy, and not in its defaults."""
+    return line.file == proxy.file and line.line > proxy.line
 
 
 def _read_connection(server: Statement, steps: list[Statement], draft: Draft) -> tuple[int | None, bool]:
@@ -89,6 +102,9 @@ def _read_request(option: Statement, steps: list[Statement], draft: Draft) -> Se
     if others := {it.lower() for it in re.findall(r"\n([\w-]+):", option.word(4))} - {"host"}:
         fate = Fate.CHANGED if others <= {"user-agent", "connection", "accept"} else Fate.LOST
         draft.remark(fate, option, "a check sends no other field than Host")
+    if not keys["path"].startswith("/"):
+        draft.remark(Fate.CHANGED if keys["path"] == "*" else Fate.LOST, option, "the check asks for the path /")
+        keys["path"] = "/"
     if method not in ("GET", "HEAD", "OPTIONS"):
         draft.lose(option, "a check asks by GET, HEAD or OPTIONS")
         method = "GET"

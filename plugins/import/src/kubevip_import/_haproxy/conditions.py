@@ -92,8 +92,23 @@ def all_of(conditions: Iterable[Condition]) -> Condition:
     factors = list(conditions)
     if math.prod(map(len, factors)) > _MOST_ALTERNATIVES:
         raise UntestableError(f"this needs more than {_MOST_ALTERNATIVES} routes")
-    joined = (tuple(dict.fromkeys(itertools.chain(*parts))) for parts in itertools.product(*factors))
-    return [tests for tests in dict.fromkeys(joined) if not any(_negate(it) in tests for it in tests)]
+    joined = (dict.fromkeys(itertools.chain(*parts)) for parts in itertools.product(*factors))
+    possible = (tests for tests in joined if not any(_negate(it) in tests for it in tests))
+    return list(dict.fromkeys(tuple(merge(tests, is_negated=True)) for tests in possible))
+
+
+def merge(tests: Iterable[Test], *, is_negated: bool) -> list[Test]:
+    """Make one of all tests that differ in their values alone, and are negated or not.
+
+    That keeps the meaning of negated tests that all have to hold, and of plain ones of which any may.
+    """
+    merged: dict[Test, list[str]] = {}
+    for test in tests:
+        if test.is_negated == is_negated:
+            merged.setdefault(evolve(test, values=()), []).extend(test.values)
+        else:
+            merged[test] = list(test.values)
+    return [evolve(test, values=tuple(values)) for test, values in merged.items()]
 
 
 def opposite(condition: Condition) -> Condition:
@@ -117,7 +132,7 @@ class Conditions:
     def __init__(self, proxy: Proxy, bind: Bind, draft: Draft) -> None:
         self._bind, self._draft = bind, draft
         self._acls = defaultdict[str, list["Statement"]](list)
-        for line in proxy.settings.children:
+        for line in proxy.rules.children:
             if line.word(0) == "acl":
                 self._acls[line.word(1)].append(line)
 
@@ -150,14 +165,10 @@ class Conditions:
             if name not in PREDEFINED:
                 raise UntestableError("no ACL has this name")
             return self._read_acl(PREDEFINED[name].split(), line)
-        merged: dict[Test, list[str]] = {}  # lines that differ in their values alone make one test
         for acl in self._acls[name]:
             acl.is_handled = True
-            for tests in self._read_acl(acl.words[2:], acl):
-                if not tests:
-                    return ALWAYS
-                merged.setdefault(evolve(tests[0], values=()), []).extend(tests[0].values)
-        return [(evolve(test, values=tuple(values)),) for test, values in merged.items()]
+        condition = [tests for acl in self._acls[name] for tests in self._read_acl(acl.words[2:], acl)]
+        return ALWAYS if () in condition else [(it,) for it in merge(itertools.chain(*condition), is_negated=False)]
 
     def _read_acl(self, words: Sequence[str], line: Statement) -> Condition:
         found = _CRITERION.fullmatch(words[0]) if words else None

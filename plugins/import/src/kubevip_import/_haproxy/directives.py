@@ -14,7 +14,7 @@ def _split(text: str) -> tuple[str, ...]:
 
 #: The directives of proxies that the readers may keep, by their first words.
 KEPT = _split(
-    "bind, mode, maxconn, retries, acl, use_backend, default_backend, monitor-uri, redirect, errorfile, "
+    "bind, mode, maxconn, retries, acl, use_backend, default_backend, monitor-uri, stats uri, redirect, errorfile, "
     "timeout connect, timeout client, timeout server, timeout tunnel, timeout http-request, timeout queue, "
     "timeout check, tcp-request connection accept, tcp-request connection reject, tcp-request content accept, "
     "tcp-request content reject, tcp-request inspect-delay, http-request allow, http-request deny, "

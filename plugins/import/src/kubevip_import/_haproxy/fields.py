@@ -47,12 +47,17 @@ class Fields:
             self._forget(key)
             self.needs_own_fields = True
             draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+        elif words[0] == "http-request" and action == "del-header" and key == "x-forwarded-for":
+            self.needs_own_fields = True
+            draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+        elif key in ("connection", "keep-alive", "proxy-connection"):
+            draft.remark(Fate.LEFT_OUT, line, "kubevip writes this field for each connection")
         elif "%" in value and not line.written:
             draft.lose(line, "kubevip sets fields to plain text")
         elif action == "del-header":
             self._forget(key)
             self._removed[key] = name
-        elif action == "set-header" or key in self._removed:
+        elif action == "set-header" or key in self._removed or key in ("x-forwarded-proto", "x-forwarded-host"):
             self._forget(key)
             self._set[key] = name, value
         elif key not in self._added:

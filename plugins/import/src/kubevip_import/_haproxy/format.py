@@ -15,13 +15,18 @@ from kubevip_import._haproxy.syntax import read_sections
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from kubevip_import._draft import Draft
     from kubevip_import._files import File
     from kubevip_import._haproxy.proxies import Proxy
 
 _SIGNS = re.compile(r"^[ \t]*((global|defaults)[ \t]*(#.*)?$|(frontend|backend|listen)[ \t]+[\w.:-]+\s)", re.MULTILINE)
+#: Directives by which a proxy serves clients.
+_SERVING = (
+    *("server", "server-template", "dispatch", "transparent", "option transparent", "monitor-uri", "redirect"),
+    *("http-request redirect", "http-request return"),
+)
 _VARIABLE = re.compile(r"\$\{?[A-Za-z_]")
 
 
@@ -31,23 +36,21 @@ def convert(files: Sequence[File], draft: Draft) -> None:
     settings = Statement((), children=[line for section in root.take("global") for line in section.children])
     frontends, backends = list_proxies(root, draft)
     used: set[Proxy] = set()
+    unused = dict.fromkeys(backends.values(), "no converted rule leads to this backend")
     for frontend in frontends:
         targets = list_targets(frontend, backends, draft)
-        has_statistics = any(it.begins("stats", "http-request use-service") for it in frontend.section.children)
-        if has_statistics and not any(it.has_servers for it in targets.values()):
-            frontend.drop(draft, "see `kubevip status`, and the page of observers.web")
+        if _is_only_for_statistics(frontend, targets.values()):
+            unused[frontend] = "see `kubevip status`, and the page of observers.web"
             continue
         is_http = any([it.is_http for it in (frontend, *targets.values())])
         binds = read_binds(frontend, settings, draft, is_http=is_http)
-        used.update(targets.values() if binds else ())
-        if not binds:
-            frontend.drop(draft, "it binds no port that is kept")
+        unused.setdefault(frontend, "it binds no port that is kept")
+        used.update([frontend, *targets.values()] if binds else ())
         for bind in binds:
             if balancer := Balancer(frontend, bind, settings, draft, is_http=is_http).write(targets):
                 draft.add_balancer(frontend.name + (f"-{bind.port}" if len(binds) > 1 else ""), balancer, bind.line)
-    for backend in backends.values():
-        if backend not in used and backend.section.begins("backend"):
-            backend.drop(draft, "no converted rule leads to this backend")
+    for proxy in (it for it in unused if it not in used):
+        draft.drop(Fate.LEFT_OUT, proxy.section, unused[proxy])
     for section in root.take("resolvers"):
         draft.drop(Fate.CHANGED, section, "kubevip asks this machine's name servers")
     for line in root.walk():
@@ -55,6 +58,12 @@ def convert(files: Sequence[File], draft: Draft) -> None:
             draft.remark(Fate.LOST, line, "kubevip reads no variables of the environment; write the value")
     draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
     draft.drop_the_rest(root, LEFT_OUT)
+
+
+def _is_only_for_statistics(frontend: Proxy, backends: Iterable[Proxy]) -> bool:
+    lines = frontend.section.children
+    has_statistics = any(it.begins("stats", "http-request use-service prometheus-exporter") for it in lines)
+    return has_statistics and all(it is frontend for it in backends) and not any(it.begins(*_SERVING) for it in lines)
 
 
 HAPROXY = Format(name="HAProxy", recognizes=lambda text: bool(_SIGNS.search(text)), convert=convert)

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_import._draft import Fate
 from kubevip_import._haproxy.directives import KEPT
 from kubevip_import._haproxy.syntax import PROXIES
 from kubevip_import._statement import Statement
@@ -19,12 +18,13 @@ if TYPE_CHECKING:
 class Proxy:
     """A `frontend`, `backend` or `listen`.
 
-    `settings` has the lines that a reader may keep, those of the defaults first. `servers` has the lines `server` and
-    `default-server`: they stand apart, so that looking a setting up takes no longer with 10,000 servers.
+    It has the lines that a reader may keep, those of the defaults first. Lines of which there may be thousands stand
+    apart from `settings`, so that looking one of those up stays quick: the `rules` for requests, and the `servers`.
     """
 
     section: Statement
     settings: Statement
+    rules: Statement
     servers: list[Statement]
 
     @property
@@ -41,10 +41,6 @@ class Proxy:
     def has_servers(self) -> bool:
         """Whether it names a server."""
         return any(it.word(0) == "server" for it in self.servers)
-
-    def drop(self, draft: Draft, reason: str) -> None:
-        """Leave the proxy out as a whole."""
-        draft.drop(Fate.LEFT_OUT, self.section, reason)
 
 
 def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, Proxy]]:
@@ -68,9 +64,14 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
 
 def _make_proxy(section: Statement, lines: list[Statement]) -> Proxy:
     servers = [it for it in lines if it.word(0) in ("server", "default-server")]
-    settings = [it for it in lines if it.word(0) not in ("server", "default-server") and _is_kept(it)]
-    settings.sort(key=lambda it: it.written[:1] in (("reqadd",), ("rspadd",)))  # they ran after all other rules
-    return Proxy(section, Statement(section.words, section.file, section.line, settings), servers)
+    kept = [it for it in lines if it.word(0) not in ("server", "default-server") and _is_kept(it)]
+    kept.sort(key=lambda it: it.written[:1] in (("reqadd",), ("rspadd",)))  # they ran after all other rules
+    settings, rules = (Statement(section.words, section.file, section.line) for _ in range(2))
+    for line in kept:
+        (rules if line.word(0) in ("acl", "use_backend", "http-request", "redirect") else settings).children.append(
+            line
+        )
+    return Proxy(section, settings, rules, servers)
 
 
 def _is_kept(line: Statement) -> bool:

@@ -59,7 +59,7 @@ class Rules:
 
     def read_rejected(self, proxy: Proxy) -> Condition:
         """Return the condition under which a proxy ends connections."""
-        return read_rejected(proxy, self._conditions_of(proxy), self._draft)
+        return read_rejected(proxy, self._conditions_of(proxy), self._draft, is_frontend=proxy is self._frontend)
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
         """Return the routes, up to the first that takes everything; `targets` has the backend of each rule."""
@@ -113,7 +113,7 @@ class Rules:
         self._field_rules[proxy] = []
         for stage in ("http-request", "redirect"):
             undecided = ALWAYS  # `allow` skips the later rules of its stage
-            for line in proxy.settings.take(stage):
+            for line in proxy.rules.take(stage):
                 with self._or_lose(line):
                     action, condition = split_rule(line)[0], all_of([undecided, self._read(proxy, line)])
                     if action == ("http-request", "allow"):
@@ -122,13 +122,30 @@ class Rules:
                         self._field_rules[proxy] += [line] if _is_applied(condition) else []
                     elif condition:
                         answer = answers.read_action(action)
+                        if "scheme" in answer and "host" in self._list_changed(proxy):
+                            raise UntestableError("kubevip redirects to the host that the client named")
                         routes += [Route(line=line, tests=it, answer=answer) for it in condition]
+            routes += self._list_statistics(proxy) if stage == "http-request" else []
         return routes
+
+    def _list_statistics(self, proxy: Proxy) -> list[Route]:
+        """Refuse the path of HAProxy's page of statistics: no backend has seen its requests so far."""
+        line = proxy.settings.last("stats uri")
+        if line is None or "?" in line.word(2) or not line.word(2).startswith("/"):
+            return []
+        self._draft.remark(Fate.CHANGED, line, "requests for this page are refused; see observers.web")
+        return [
+            Route(line=line, tests=(Test(of="path", match="begins", values=(line.word(2),)),), answer={"status": 403})
+        ]
+
+    def _list_changed(self, proxy: Proxy) -> set[str]:
+        """Return the names of the fields that the rules so far change, in lower case."""
+        return {it.word(2).lower() for own in (self._frontend, proxy) for it in self._field_rules.get(own, ())}
 
     def _read(self, proxy: Proxy, line: Statement) -> Condition:
         """Return the condition of a rule, if kubevip can test it on the request as the client sent it."""
         condition = self._conditions_of(proxy).read(line)
-        changed = {it.word(2).lower() for own in (self._frontend, proxy) for it in self._field_rules.get(own, ())}
+        changed = self._list_changed(proxy)
         for test in (it for tests in condition for it in tests):
             if (test.of == "serverName") == self._is_http:
                 raise UntestableError("TCP is routed by the server name of TLS, HTTP by what the request says")
@@ -153,7 +170,7 @@ def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -
     """Return the backend of each `use_backend`, and last the default backend, if there is one."""
     targets: dict[Statement, Proxy] = {}
     default = frontend.settings.last("default_backend")
-    for line in (*frontend.settings.take("use_backend"), *([default] if default else [])):
+    for line in (*frontend.rules.take("use_backend"), *([default] if default else [])):
         if line.word(1) in backends:
             targets[line] = backends[line.word(1)]
         else:

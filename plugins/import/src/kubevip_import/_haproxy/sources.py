@@ -8,7 +8,7 @@ import re
 from ipaddress import IPv4Address, IPv6Address, collapse_addresses, ip_network, summarize_address_range
 from typing import TYPE_CHECKING
 
-from kubevip_import._haproxy.conditions import ALWAYS, UntestableError, all_of, opposite, split_rule
+from kubevip_import._haproxy.conditions import ALWAYS, UntestableError, all_of, merge, opposite, split_rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 _HELLO = re.compile(r"tcp-request content accept if \{ req[._]ssl_hello_type 1 \}")
 
 
-def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft) -> Condition:
+def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool) -> Condition:
     """Return the condition under which a proxy ends a connection; it tests nothing but the source."""
     rejected: Condition = []
-    for stage in ("tcp-request connection", "tcp-request content"):
+    for stage in ("tcp-request connection", "tcp-request content")[not is_frontend :]:
         undecided: Condition | None = ALWAYS  # None: that depends on more than the source
         for line in proxy.settings.take(f"{stage} accept", f"{stage} reject"):
             if _HELLO.fullmatch(" ".join(line.words)):
@@ -40,7 +40,8 @@ def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft) -> Conditi
                     rejected += all_of([undecided, condition])
             except UntestableError as error:
                 draft.lose(line, str(error))
-    return rejected
+    singles = merge((tests[0] for tests in rejected if len(tests) == 1), is_negated=False)
+    return [*((it,) for it in singles), *(tests for tests in rejected if len(tests) != 1)]
 
 
 def list_allowed(rejected: Condition) -> list[str]:

@@ -16,12 +16,25 @@ if TYPE_CHECKING:
     from kubevip_import._files import File
 
 PROXIES = ("frontend", "backend", "listen")
-_OTHERS = ("global", "defaults", "resolvers", "userlist", "peers", "mailers", "cache", "program", "ring", "http-errors")
+_OTHERS = (
+    "global",
+    "defaults",
+    "resolvers",
+    "userlist",
+    "peers",
+    "mailers",
+    "cache",
+    "program",
+    "ring",
+    "http-errors",
+    "log-forward",
+    "fcgi-app",
+)
 
 _WORD = re.compile(r"""#.*|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|[^\s"'\\#])+""")
 _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|(\\x[0-9a-fA-F]{2}|\\.?)""")
 _ESCAPE = re.compile(r"\\x[0-9a-fA-F]{2}|\\.?")
-_ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t"}
+_ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t", **{f"\\{it}": it for it in " #\\'\"$"}}  # others stay as they are
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _LONGEST_SECONDS = 24 * 86400  # HAProxy takes no longer time, and kubevip has no word for "for ever"
 
@@ -84,4 +97,4 @@ def _unquote(piece: re.Match[str]) -> str:
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    return chr(int(escape[0][2:], 16)) if len(escape[0]) == 4 else _ESCAPED.get(escape[0], escape[0][1:])
+    return chr(int(escape[0][2:], 16)) if len(escape[0]) == 4 else _ESCAPED.get(escape[0], escape[0])
