@@ -6,11 +6,13 @@ import json
 import os
 import re
 import signal
+from contextlib import ExitStack
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 from tests.integration.pair import ADDRESSES, KUBEVIP, find_program, open_pair
+from tests.integration.traffic import backend
 
 from kubevip._plugins.machine import read_machine
 from kubevip_import._command import convert
@@ -131,7 +133,9 @@ def test_client_never_hears_two_while_the_manual_is_followed(tmp_path: Path) -> 
         (tmp_path / name).write_text(text)
 
     def body() -> None:
-        with open_pair(tmp_path) as pair, pytest.MonkeyPatch.context() as patch:
+        with open_pair(tmp_path) as pair, pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+            with pair.network.add_host("web1", ip_address("10.77.0.81")).entered():  # without any, nobody preempts
+                stack.enter_context(backend(8080))
 
             def start_both(host: str) -> None:
                 pair.start(host, "haproxy", haproxy)

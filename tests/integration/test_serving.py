@@ -58,7 +58,8 @@ def test_node_survives_a_typo_and_a_crash(tmp_path):
             assert (warned.returncode, "config.yaml:3" in warned.stdout, "nope0" in warned.stdout) == (0, True, True)
             file.write_text(SINGLE.replace(VIP, "10.77.0.101"))
             mended = kubevip(subject, "n1", "reload")
-            assert mended.stdout == "the configuration was read again\n"
+            said, interruption = mended.stdout.splitlines()  # and no warning
+            assert (said, "the edit of address" in interruption) == ("the configuration was read again", True)
             eventually(lambda: "10.77.0.101" in looking.addresses(lab.network.hosts["n1"]), "the new address")
             return [
                 (it.returncode, "config.yaml:4: loadBalancer: unknown key" in it.stderr) for it in (*refused, mended)
@@ -68,7 +69,7 @@ def test_node_survives_a_typo_and_a_crash(tmp_path):
 
 
 def test_standby_and_holder_notice_that_nobody_could_take_over(tmp_path):
-    """The address is on a second device. One standby loses that, the other one its state directory."""
+    """The address is on a second device. One standby loses that; the other its state directory, and is drained."""
 
     def body():
         text = RAFT + f"virtualIPs: [{{name: web, address: {VIP}, interface: second}}]\n"
@@ -91,6 +92,7 @@ def test_standby_and_holder_notice_that_nobody_could_take_over(tmp_path):
                 eventually(partial(says, first, words), words)
             subject.state[second] = subject.state[second].rename(tmp_path / "elsewhere")
             eventually(lambda: says(second, "cannot be written"), "a complaint of the state directory")
+            Client(subject.state[second]).request("drain")  # without its directory it is only the last choice
             eventually(lambda: says(holder, "no other node can take over group web"), "the holder's complaint")
             ip(first, f"link add second link {DEVICE} up type macvlan")
             eventually(lambda: status(subject, holder)["groups"][0]["has_spare"], "a spare again")

@@ -74,7 +74,7 @@ def lab_of(nodes: int, folder: Path, vips: int = 1, proxy: str = "tcp") -> Gener
     def make(network: Any, plan: Any) -> Kubevip:
         subject.append(prepare_kubevip(network, plan, folder, "native", timing="relaxed"))
         for file in folder.glob("n?.yaml"):
-            file.write_text(file.read_text() + f"  drain: 10m\n  proxy: {proxy}\n")
+            file.write_text(file.read_text() + "  drain: 10m\n" + ("  proxy: nft\n" if proxy == "nft" else ""))
         for name, daemon in subject[0].daemons.items() if proxy == "nft" else ():
             daemon.arguments = [it.replace(",tcp", ",nft") for it in daemon.arguments]
             with network.hosts[name].entered():
