@@ -60,7 +60,9 @@ def write(seed: int, slot: int, machine: int, site: Site) -> Written:
             weights,
             *_write_hooks(rng, name, site),
         ]
-        file.lines += [*tracked, "}"]
+        is_in_group = rng.random() < 0.6
+        file.lines += [*(tracked if is_in_group else []), "}"]
+        tracked = [] if is_in_group else tracked
     for number, suffix in enumerate("ab" if is_sync else "a"):
         router, is_ipv6 = 1 + 100 * site.number + 2 * slot + number, number == 1 and rng.random() < 0.5
         address = f"fd77::{router}" if is_ipv6 else f"10.77.1.{router}"
@@ -74,7 +76,7 @@ def write(seed: int, slot: int, machine: int, site: Site) -> Written:
         if rng.random() < 0.3 and not is_ipv6:
             own, peer = site.hosts[machine], site.hosts[1 - machine]
             file.lines += [f"unicast_src_ip 10.77.0.{own}\nunicast_peer {{\n10.77.0.{peer}\n}}"]
-        file.lines += [*([] if is_sync else tracked), "}"]
+        file.lines += [*tracked, "}"]
     return file
 
 

@@ -134,9 +134,9 @@ class Rules:
         if line is None or "?" in line.word(2) or not line.word(2).startswith("/"):
             return []
         self._draft.remark(Fate.CHANGED, line, "requests for this page are refused; see observers.web")
-        return [
-            Route(line=line, tests=(Test(of="path", match="begins", values=(line.word(2),)),), answer={"status": 403})
-        ]
+        method = Test(of="method", match="is", values=("GET", "HEAD", "POST"))
+        path = Test(of="path", match="begins", values=(line.word(2),))
+        return [Route(line=line, tests=(path, method), answer={"status": 403})]
 
     def _list_changed(self, proxy: Proxy) -> set[str]:
         """Return the names of the fields that the rules so far change, in lower case."""

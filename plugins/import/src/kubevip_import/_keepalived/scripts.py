@@ -46,15 +46,18 @@ class Scripts:
         :param owners: its instance, or its sync group and then the instances.
         :param devices: the devices that the group needs anyway.
         """
-        has_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
+        all_have_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
         checks: dict[tuple[str, str], Section] = {}
         for kind in ("track_script", "track_process", "track_interface"):
-            for entry in (entry for owner in owners for entry in owner.entries(kind)):
+            for owner, entry in ((block, it) for block in owners for it in block.entries(kind)):
+                has_weights = all_have_weights or owner is owners[0]  # what the sync group tracks weighs on all alike
                 if (kind, entry.word(0)) in checks or (found := self._read(kind, entry, devices)) is None:
                     continue
                 check, weight = found
                 if weight and not has_weights and kind != "track_interface":
-                    self._draft.remark(Fate.LEFT_OUT, entry, "keepalived ignores a weighted script in a sync group")
+                    self._draft.remark(
+                        Fate.LEFT_OUT, entry, "keepalived ignores the weighted script of an instance in a sync group"
+                    )
                     continue
                 if weight and priority == 255:
                     self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as with keepalived")
