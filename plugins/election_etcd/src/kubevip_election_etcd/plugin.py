@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+
+from attrs import evolve
 
 from kubevip import Description, ElectionProvider, Finding, Host, Outlook, Place, Problem, Provider, Severity, hookimpl
 from kubevip.abc import Election
@@ -21,11 +24,17 @@ def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Name the endpoints and how long clients wait; try each file."""
+    """Name the endpoints and how long clients wait; try each file.
+
+    An installer may not have made the certificates' folder yet. That counts only against an edit of a running node.
+    """
     from kubevip_election_etcd._client.credentials import Credentials
 
     urls = ", ".join(endpoint.url for endpoint in config.places)
     line = f"etcd at {urls} as {outlook.node_name}, keys below {config.prefix}; node lost {config.ttl + 1:g} s"
+    folders = [it.parent for it in (config.ca_file, config.cert_file, config.key_file) if it]
+    if outlook.asker == "node" and folders and not any(map(os.path.exists, folders)):
+        outlook = evolve(outlook, asker="elsewhere")
     problems = [
         *outlook.try_file("caFile", config.ca_file, lambda path: Credentials(ca_file=path).context()),
         *outlook.try_file(
