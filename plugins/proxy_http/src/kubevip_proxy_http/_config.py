@@ -22,7 +22,6 @@ from kubevip_dataplane.options import (
     wire_check,
 )
 from kubevip_dataplane.options import FrontTls as SharedTls
-from kubevip_dataplane.pem import FOLDER, PLAIN
 from kubevip_proxy_http._route_config import Headers, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -175,6 +174,8 @@ class HttpOptions(RelayOptions):
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with the path of its key."""
+        from kubevip_dataplane.pem import FOLDER, PLAIN
+
         yield from find_pem_files(self.tls, self.backend_tls)
         if self.tls is not None and self.tls.certificate_folder is not None:
             yield ("tls", "certificateFolder"), (FOLDER, str(self.tls.certificate_folder))
