@@ -21,7 +21,7 @@ prepare() { # does nothing while the image is the one that this file describes
         --essential-hook='mkdir -p "$1/etc/initramfs-tools/conf.d"' \
         --essential-hook='echo MODULES=list >"$1/etc/initramfs-tools/conf.d/few"' \
         --essential-hook='printf "%s\n" virtio_pci virtio_blk ext4 crc32c_generic >"$1/etc/initramfs-tools/modules"' \
-        bookworm "$root" "$MIRROR"
+        bookworm "$root"
     systemctl --quiet --root "$root" disable "${UNITS_OFF[@]}"
     echo '/dev/vda / ext4 defaults 0 0' >"$root/etc/fstab"
     # Nothing of the building machine stays, and each guest makes its own identity.

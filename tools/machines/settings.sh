@@ -3,7 +3,6 @@
 export MACHINES=${MACHINES:-dev} MACHINES_DIR=${MACHINES_DIR:-/var/tmp/kubevip-machines}
 MACHINES_ACCEL=${MACHINES_ACCEL:-tcg} # qemu emulates the processor; `kvm` is faster where it works
 MACHINES_MEMORY=${MACHINES_MEMORY:-1024} # of a guest, in MB
-MIRROR=${MIRROR:-http://deb.debian.org/debian}
 IMAGE=$MACHINES_DIR/image # the disk, kernel and initrd that all guests share
 STATE=$MACHINES_DIR/$MACHINES # holds sockets, whose paths have 107 bytes at most
 PREFIX=kubevip-machines-$MACHINES # of the network namespaces
