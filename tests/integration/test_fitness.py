@@ -4,6 +4,7 @@ Three nodes stand behind BIRD. Each election has a group, an address and a load 
 fault tries all elections at once. A node's backend is on its own loopback, and answers with the node's name.
 """
 
+import fcntl
 import os
 import socket
 import subprocess
@@ -22,6 +23,8 @@ from kubevip.status import ProblemKind
 from kubevip_k8s import NAMESPACES
 from kubevip_lab._network.daemon import find_program
 from kubevip_lab._subjects.api_server import ADDRESS, open_api_server
+
+pytestmark = pytest.mark.timeout(900)  # with the wait for a turn
 
 NODES = ("n1", "n2", "n3")
 VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 11)}
@@ -310,7 +313,22 @@ def test_table_has_a_row_for_every_kind_of_problem():
 
 
 @pytest.fixture
-def site(tmp_path):
+def turn(tmp_path_factory):
+    """Let two sites run at a time: the daemons of more would starve the tests beside them."""
+    folder, number = tmp_path_factory.getbasetemp().parent, 0
+    while True:
+        with (folder / f"site-{(number := 1 - number)}.lock").open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                time.sleep(0.5)  # noqa: TID251
+                continue
+            yield
+            return
+
+
+@pytest.fixture
+def site(tmp_path, turn):
     with ExitStack() as stack:
         yield Site(tmp_path, stack)
 
@@ -343,7 +361,7 @@ def test_group_moves_for_a_fault_of_one_node_not_of_all(site, kind, fault):
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
+def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path, turn):
     with ExitStack() as stack:
         site, single = Site(tmp_path, stack, when_unfit="withdraw"), [it for it in VIPS if it != "anycast"]
         site.wait_until_well()
