@@ -303,8 +303,9 @@ class _Resolver:
         }
         for written in self.desired.load_balancers:
             balancer, places = written, written.places
-            if own := [_parse(it) for it in written.bind_to if it not in configured and it not in names and _parse(it)]:
-                balancer = evolve(written, bind_to=(), own_address=own[0])
+            unknown = (it for it in written.bind_to if it not in configured and it not in names)
+            if own := next((address for it in unknown if (address := _parse(it))), None):
+                balancer = evolve(written, bind_to=(), own_address=own)
                 if written.bind_to[1:]:
                     self._add_problems(
                         places.problem("an address of the node stands alone: add a load balancer", "bindTo")
