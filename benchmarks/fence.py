@@ -1,4 +1,4 @@
-"""What the kernel fence costs, and how it gets along with other users of nf_tables. Needs root; touches nothing.
+"""Measures the kernel fence, alone and beside other users of nf_tables. Needs root; touches nothing.
 
 `make bench-fence`, or python benchmarks/fence.py [--json FILE] [--rounds N] [--part NAME]... The parts:
 

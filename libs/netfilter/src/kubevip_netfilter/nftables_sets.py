@@ -16,7 +16,7 @@ from kubevip_netfilter.netlink import attribute
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-#: What a rule does with the element whose key is in register 1 (enum nft_dynset_ops). UPDATE adds it, or restarts its
+#: A rule's operations on the element whose key is in register 1 (enum nft_dynset_ops). UPDATE adds it, or restarts its
 #: timeout. DELETE needs Linux 5.4.
 ADD, UPDATE, DELETE = 0, 1, 2
 #: The flags of a set that rules change. The kernel frees deleted elements only where there are timeouts.

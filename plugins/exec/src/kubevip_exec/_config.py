@@ -87,7 +87,7 @@ class HookConfig:
     timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
     """How long the next command waits for this one."""
     when_late: Literal["kill", "continue"] = "kill"
-    """What happens to a command after `timeout`: it is killed, or it goes on beside the next."""
+    """After `timeout`, kubevip kills a command, or lets it go on beside the next."""
     environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
     """As in `CheckConfig`."""
     privileged: bool = False

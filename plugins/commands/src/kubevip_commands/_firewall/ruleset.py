@@ -49,7 +49,7 @@ class Chain(NamedTuple):
 
 
 class Way(NamedTuple):
-    """What may happen to a packet in a chain.
+    """The possible outcomes for a packet in a chain.
 
     `accepted_by` names each rule that may accept it, by chain and position. `passed` has the names of the chains that
     it may pass, in order.

@@ -1,7 +1,7 @@
 """Converts ACLs and the conditions of rules (configuration manual, 7.1 to 7.4) into tests that kubevip can make.
 
 A condition comes out as alternatives: it holds if all tests of one alternative hold. So each alternative can become a
-route. What is the same for all clients of a port, such as `ssl_fc`, is decided here and leaves no test.
+route. The import itself decides an ACL that has one result for all clients of a port, such as `ssl_fc`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 #: kubevip's key for each of HAProxy's ways to match: the word after `-m`, and the end of `path_beg` and its kin.
 MATCHES = {"str": "is", "beg": "begins", "end": "ends", "sub": "contains", "dom": "hasLabels", "found": "begins"}
-#: What a test looks at, by HAProxy's word for it.
+#: The part of a request that kubevip tests, for each of HAProxy's fetches.
 FETCHES = {
     "path": "path",
     "url": "path",

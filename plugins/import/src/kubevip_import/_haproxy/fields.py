@@ -25,7 +25,7 @@ _FORWARDED = {
 
 @define
 class Fields:
-    """What rules do to a message, in the order in which kubevip does it: remove, set, add.
+    """The changes to a message's fields. kubevip first removes fields, then sets them, then adds them.
 
     `port` is the one that clients come to. `needs_own_fields` is set when a rule writes what kubevip writes by itself,
     though only for clients that it does not trust.
