@@ -150,12 +150,15 @@ class BalancedListener(Generic[SettingsT]):
     # Clients
 
     def on_events(self, events: int) -> None:
-        """Accept the clients that wait."""
-        listening = self._listening
-        if listening is None:
-            return
+        """Accept the clients that wait, behind the orders of this turn: a client that follows an edit meets it."""
         if events & select.EPOLLHUP:
             self._stop_listening()  # the control process shut it down; its order follows
+        else:
+            self._loop.call_soon(self._accept_waiting)
+
+    def _accept_waiting(self) -> None:
+        listening = self._listening
+        if listening is None:
             return
         room = self.options.most_connections - len(self._connections) - len(self._header_readers)
         if room <= 0:
