@@ -82,3 +82,24 @@ def test_heavy_group_counts_for_several() -> None:
         "c": "n1",
         "d": "n1",
     }
+
+
+@pytest.mark.parametrize(("others", "was_drained", "moves"), [(4, False, False), (4, True, True), (40, False, True)])
+def test_few_groups_of_others_move_no_held_group(others, was_drained, moves) -> None:
+    """Each member has had its share. Then groups appear that only the first one can hold."""
+    both = {"services": 100, "agent": 100}
+    first, second = stand("n1", both), stand("n2", both)
+    placer, spreader = held_by(stand("n1", {"services": 100})), Spreader()
+
+    def place(group, member):
+        placed = Placed(group=group, process=member.process)
+        placer.record_placement(Entry(term=1, index=2, command=Place(placed=(placed,))).placements)
+
+    place("agent", second)
+    assert not spreader.decide(placer, {"n1": first, "n2": second}, 0.0)
+    first = stand("n1", both | {f"local{number}": 100 for number in range(others)})
+    for group in first.offers.keys() - both.keys():
+        place(group, first)
+    if was_drained:
+        assert not spreader.decide(placer, {"n1": first, "n2": stand("n2", dict.fromkeys(both, 0))}, 1.0)
+    assert bool(spreader.decide(placer, {"n1": first, "n2": second}, 60.0)) == moves

@@ -1,8 +1,9 @@
-"""Gives a member that holds few groups its share of the others' groups: one that came late, or was restarted.
+"""Gives a member that holds few groups its share of the others' groups: one that came late, or was unwell.
 
 Without this the first machine of a cluster would keep all that was placed before the others came. A move is a short
 interruption for clients, so it needs a reason: a member gets groups only if it holds less than half of the average.
-It gets as much as the average, from members that hold more.
+It gets as much as the average, from members that hold more. A member that has had its share gets no more while it
+stays well: otherwise a few groups that come and go, such as those of one tenant, would move everybody else's.
 """
 
 from __future__ import annotations
@@ -20,6 +21,9 @@ from kubevip_election_raft._consensus.values.sizes import GROUPS_PER_PART, MOST_
 #: A member that has been there for so long is likely to stay.
 SETTLED_SECONDS = 10.0
 
+#: From this average on, a member that has had its share gets more: it may have offered many new groups too late.
+HIGH_AVERAGE = 16
+
 
 @define(eq=False)
 class Spreader:
@@ -27,6 +31,7 @@ class Spreader:
 
     look_at: float = -math.inf
     _here_since: dict[Process, float] = field(factory=dict[Process, float])
+    _had_share: set[Process] = field(factory=set[Process])  # the members that have been well since they had it
     _had_turn: set[str] = field(factory=set[str])  # the members that had their turn in this round
     _unfinished: str = ""  # the member that has got only a part of its share
 
@@ -39,10 +44,17 @@ class Spreader:
         self._here_since = {member.process: self._here_since.get(member.process, now) for member in able.values()}
         load = placer.load(live)
         average = sum(load.values()) / max(len(able), 1)
+        self._had_share = {
+            member.process
+            for name, member in able.items()
+            if 0 < average < HIGH_AVERAGE
+            and _is_well(member)
+            and (member.process in self._had_share or load[name] >= average / 2)
+        }
         needy = [
             name
             for name, member in able.items()
-            if (load[name] < average / 2 or name == self._unfinished)
+            if ((load[name] < average / 2 and member.process not in self._had_share) or name == self._unfinished)
             and not member.is_overloaded
             and self._is_settled(member, now)
         ]
@@ -64,6 +76,10 @@ class Spreader:
 
     def _is_settled(self, member: LiveMember, now: float) -> bool:
         return now >= self._here_since[member.process] + SETTLED_SECONDS
+
+
+def _is_well(member: LiveMember) -> bool:
+    return not member.is_overloaded and any(offer.fitness >= WHOLE_FITNESS for offer in member.offers.values())
 
 
 def _add_share(
