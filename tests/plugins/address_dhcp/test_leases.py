@@ -1,5 +1,7 @@
 """The client, the source and the agent against a scripted server, on virtual time."""
 
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from random import Random
@@ -13,9 +15,10 @@ import kubevip_address_dhcp.plugin
 from kubevip._cli.main import main
 from kubevip.testing import check_plugin, make_host
 from kubevip_address_dhcp import _agent, _client
+from kubevip_address_dhcp._agent_config import DhcpAgentConfig
 from kubevip_address_dhcp._client import Client
-from kubevip_address_dhcp._config import DhcpAgentConfig, DhcpSourceConfig, LeasedIPConfig
-from kubevip_address_dhcp._lease import Identity, read_lease
+from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
+from kubevip_address_dhcp._lease import Identity, read_lease, write_lease
 from kubevip_address_dhcp._messages import Answer, Kind, Request, build_request, peek_xid, read_answer
 from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
@@ -42,14 +45,14 @@ class Server:
         if not self.is_up:
             await sleep(seconds)
             raise TimeoutError
-        client = request.identity.hardware_address
+        client = request.identity.client_id or request.identity.hardware_address
         if request.kind is Kind.DISCOVER and client not in self.leases:
             self.leases[client], self._next = self._next, self._next + 1
         kind = Kind.ACK if self.leases.get(client) == request.address else Kind.NAK
         return Answer(
             kind=Kind.OFFER if request.kind is Kind.DISCOVER else kind,
             xid=xid,
-            hardware_address=client,
+            hardware_address=request.identity.hardware_address,
             address=self.leases.get(client, IPv4Address(0)),
             server=IPv4Address("192.168.0.1"),
             via="02:00:00:00:00:99",
@@ -58,7 +61,7 @@ class Server:
         )
 
     async def release(self, lease, interface):
-        del self.leases[lease.hardware_address]
+        del self.leases[lease.client_id or lease.hardware_address]
 
 
 @pytest.fixture
@@ -175,6 +178,56 @@ async def test_service_chooses_its_identity_only_if_trusted(server, tmp_path, is
     chosen = [first.identity.hardware_address == "00:00:6c:01:02:03", first.identity.interface == "eth9"]
     assert [*chosen, str(first.address) == SECOND] == [is_trusted] * 3
     assert first.identity.host_name == "shop"
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("is_trusted", "address"), [(True, SECOND), (False, FIRST)])
+async def test_service_keeps_a_lease_under_its_host_name(server, tmp_path, is_trusted, address):
+    """kube-vip took it. It outlasts another host name and another agent, and is given back under the first name."""
+    cluster, server.leases["Shop.lan"] = cluster_with(), IPv4Address(SECOND)
+    wishes = {"hwaddr": "00:00:6C:01:02:03", "loadbalancerIPs": "0.0.0.0", "loadbalancerHostname": "Shop.lan"}
+    put_service(cluster, "shop/a", annotations={f"kube-vip.io/{key}": it for key, it in wishes.items()})
+    async with leasing(cluster, tmp_path, trust_annotations=is_trusted):
+        await change(cluster, "shop/a", {"metadata": {"annotations": {"kube-vip.io/loadbalancerHostname": "web"}}})
+    async with leasing(cluster, tmp_path, trust_annotations=is_trusted):
+        assert leased_address(service(cluster, "shop/a")) == address
+        cluster.delete(SERVICES, "shop", "a")
+        await sleep(3)
+    assert list(server.leases) == ([] if is_trusted else ["Shop.lan"])
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("taken_as", ["web", IDENTITY.hardware_address])
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_client_keeps_the_identifier_of_a_lease(server, taken_as, is_stored):
+    server.leases[taken_as] = IPv4Address(SECOND)
+    client = Client("web", evolve(IDENTITY, client_id="web"))
+    await client.find_lease(server, IPv4Address(SECOND), Random(1))
+    if is_stored:
+        client = Client("web", client.identity, known=read_lease(write_lease(client.lease)))
+    async with running(client.run, server, Random(1), lambda: None):
+        await sleep(2 * LEASE_SECONDS)
+    assert (str(client.lease.address), list(server.leases)) == (SECOND, [taken_as])
+
+
+@pytest.mark.parametrize(("name", "option"), [("shop", b"\x3d\x04shop"), ("", b"\x3d\x07\x01\x02\0\0\0\0\x01")])
+def test_request_bears_the_client_identifier(name, option):
+    assert option in build_request(Request(kind=Kind.DISCOVER, identity=evolve(IDENTITY, client_id=name)), 7, bytes(6))
+
+
+def test_only_the_agent_needs_the_kubernetes_client():
+    code = "import sys; sys.modules['kubevip_k8s'] = None; import kubevip_address_dhcp._source;"
+    code += "from kubevip_address_dhcp.plugin import *; AGENT.config()"
+    last = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=False
+    ).stderr.splitlines()[-1]
+    assert last.startswith("ValueError: this agent needs the Kubernetes client")
+    assert "[k8s]" in last
+
+
+def test_agent_loads_pyroute2_only_for_a_lease():
+    code = "import sys, kubevip_address_dhcp._agent; print('pyroute2' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
 
 
 def test_client_survives_every_damaged_answer():

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
     from kubevip import Health, Host
-    from kubevip_address_dhcp._config import DhcpAgentConfig
+    from kubevip_address_dhcp._agent_config import DhcpAgentConfig
     from kubevip_address_dhcp._services import KeptService, LeaseRequest
     from kubevip_k8s import Api, Change, JsonObject, Key
 

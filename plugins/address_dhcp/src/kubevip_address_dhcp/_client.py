@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from anyio import current_time, move_on_at, sleep_until
@@ -57,6 +58,7 @@ class Client:
             known = None
         self.lease = known if known is not None and known.ends_at > wall_clock() else None
         self._requested = known.address if known is not None else requested
+        self._client_id = (known or identity).client_id
         self._ends_at = current_time() + (known.ends_at - wall_clock() if known is not None else 0.0)
 
     def describe_problem(self) -> ProblemDetail:
@@ -70,6 +72,18 @@ class Client:
             remedy=f"See that a DHCP server on that network has an address for {self.identity.hardware_address}.",
             is_urgent=lease is None,
         )
+
+    async def find_lease(self, network: Network, address: IPv4Address, rng: Random) -> None:
+        """Take over the lease of `address`, which another node may have under either kind of client identifier."""
+        self._requested = address
+        for client_id in dict.fromkeys((self._client_id, "")):
+            request = Request(kind=Kind.REQUEST, identity=evolve(self.identity, client_id=client_id), address=address)
+            with suppress(OSError):  # a server that does not know the client may be silent (RFC 2131 4.3.2)
+                asked_at = current_time()
+                if (answer := await network.ask(request, rng.getrandbits(32), ANSWER_SECONDS)).kind is Kind.ACK:
+                    self._client_id = client_id
+                    self._accept(answer, asked_at)
+                    return
 
     async def run(self, network: Network, rng: Random, on_change: Callable[[], None]) -> None:
         """Keep a lease until cancelled, and never release it; call `on_change` when `lease` or `problem` may differ."""
@@ -89,7 +103,8 @@ class Client:
     async def _attempt(self, network: Network, xid: int) -> float | None:
         """Ask once for a lease or a renewal; return when the next renewal is due, None after a failure."""
         asked_at = current_time()  # the lease counts from before the request (RFC 2131 4.4.1)
-        request = Request(kind=Kind.REQUEST, identity=self.identity, address=self._requested)
+        identity = evolve(self.identity, client_id=self._client_id)
+        request = Request(kind=Kind.REQUEST, identity=identity, address=self._requested)
         try:
             if self.lease is None:
                 offer = await network.ask(evolve(request, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
@@ -120,6 +135,7 @@ class Client:
             hardware_address=answer.hardware_address,
             server=answer.server,
             via=answer.via,
+            client_id=self._client_id,
         )
 
     def _note_problem(self, problem: str) -> None:

@@ -1,4 +1,4 @@
-"""The settings of the source and of the agent "dhcp"."""
+"""The settings of the source "dhcp"."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import re
 from attrs import field, frozen
 
 from kubevip_address_dhcp._lease import read_hardware_address, read_host_name
-from kubevip_k8s.options import ApiOptions
 
 
-def _check_interface(_: object, __: object, name: str) -> None:
+def check_interface(_: object, __: object, name: str) -> None:
+    """Refuse a text that names no device."""
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}", name):
         raise ValueError(f'expected the name of a network device, or auto, got "{name[:40]}"')
 
@@ -39,12 +39,14 @@ class LeasedIPConfig:
     """The name that the server gets, and may put into DNS. No other client of the network may have it."""
     group: str | None = None
     """The group of the virtual IP; default: a group with the same name."""
-    interface: str = field(default="auto", validator=_check_interface)
+    interface: str = field(default="auto", validator=check_interface)
     """The device on which the server is asked, and the address is held; auto: that of the default route."""
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
     hardware_address: str | None = field(default=None, validator=_check_hardware_address)
     """The MAC address by which the server knows the virtual IP; default: one made from `hostName`."""
+    identify_by_name: bool = False
+    """Whether the first label of `hostName` is the client identifier, as kube-vip has it; else the MAC address is."""
 
 
 @frozen(kw_only=True)
@@ -63,26 +65,3 @@ class DhcpSourceConfig:
             if len(set(values)) < len(values):
                 twice = next(it for it in values if values.count(it) > 1)
                 raise ValueError(f"addresses: two have the {key} {twice}; give each its own")
-
-
-@frozen(kw_only=True)
-class DhcpAgentConfig(ApiOptions):
-    """The agent "dhcp": addresses from a DHCP server for Services that ask for 0.0.0.0."""
-
-    interface: str = field(default="auto", validator=_check_interface)
-    """The device on which the server is asked; auto: that of the default route."""
-    namespaces: tuple[str, ...] = ()
-    """The namespaces to read; default: all."""
-    load_balancer_class: str = "kube-vip.io/kube-vip-class"
-    """The `loadBalancerClass` of the Services that get leases."""
-    only_class: bool = False
-    """Whether Services without a class are left alone."""
-    trust_annotations: bool = False
-    """Whether a Service may choose its MAC address, its address and its device, as with kube-vip. Its author can then
-    take the lease of any machine."""
-    most_leases: int = 100
-    """Further Services wait, so that Services cannot use up the server's addresses."""
-
-    def __attrs_post_init__(self) -> None:
-        if self.most_leases < 1:
-            raise ValueError(f"mostLeases: expected 1 or more, got {self.most_leases}")

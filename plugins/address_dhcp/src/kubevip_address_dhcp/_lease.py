@@ -16,18 +16,21 @@ class Identity:
     """The names by which the server knows a virtual IP. All nodes use the same, so each gets the same address.
 
     The hardware address stands in the messages only: no device has it. `interface` is a device, or "auto".
+    `client_id` is the client identifier of a new lease (RFC 2132 9.14); "" stands for the hardware address. A server
+    finds a lease by it before all else (RFC 2131 4.2), so a lease keeps the one that it was taken under.
     """
 
     hardware_address: str
     host_name: str = ""
     interface: str = "auto"
+    client_id: str = ""
 
 
 @frozen(kw_only=True)
 class Lease:
     """An address that `server` gave to the client `hardware_address`, until `ends_at` (seconds since 1970).
 
-    `via` is the MAC address of the server, or of its relay.
+    `via` is the MAC address of the server, or of its relay. `client_id` is as in `Identity`.
     """
 
     address: IPv4Address
@@ -35,6 +38,7 @@ class Lease:
     hardware_address: str
     server: IPv4Address
     via: str
+    client_id: str = ""
 
 
 def make_hardware_address(seed: str) -> str:
@@ -63,9 +67,20 @@ def read_host_name(text: str) -> str:
     return label
 
 
+def read_client_id(text: str) -> str:
+    """Return a host name as a client identifier: unchanged, since the server compares its bytes.
+
+    :raises ValueError: when the text does not fit into the option.
+    """
+    if not re.fullmatch(r"[!-~]{0,255}", text):
+        raise ValueError(f'expected a host name of at most 255 ASCII characters, got "{text[:80]}"')
+    return text
+
+
 def write_lease(lease: Lease) -> str:
     """Return a lease as JSON, for a file or the status of a Service."""
     names = {"hardwareAddress": lease.hardware_address, "server": str(lease.server), "via": lease.via}
+    names |= {"clientId": lease.client_id} if lease.client_id else {}
     return json.dumps({"address": str(lease.address), "endsAt": int(lease.ends_at), **names})
 
 
@@ -79,6 +94,7 @@ def read_lease(text: str) -> Lease | None:
             hardware_address=read_hardware_address(found["hardwareAddress"]),
             server=IPv4Address(found["server"]),
             via=read_hardware_address(found["via"]),
+            client_id=read_client_id(found.get("clientId", "")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
         return None

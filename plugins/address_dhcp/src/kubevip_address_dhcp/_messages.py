@@ -1,4 +1,8 @@
-"""Builds the frames of a DHCP client, and reads the answers of servers (RFC 2131). Pure."""
+"""Builds the frames of a DHCP client, and reads the answers of servers (RFC 2131).
+
+Pure. pyroute2 takes 16 MB, and most clusters have no Service that asks for a lease. So it is imported where it is used;
+`Network` has loaded it by then.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,6 @@ from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
-from pyroute2.dhcp.dhcp4msg import dhcp4msg
 
 from kubevip import why_unusable
 
@@ -88,19 +91,24 @@ def build_request(request: Request, xid: int, sender: bytes) -> bytes:
     identity = request.identity
     given = {"requested_ip": request.address, "server_id": request.server, "host_name": identity.host_name}
     options = {"parameter_list": _PARAMETERS, **{name: str(value) for name, value in given.items() if value}}
-    message = _encode(request.kind, identity.hardware_address, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
+    message = _encode(request.kind, identity, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
     return b"\xff" * 6 + sender + _wrap(message, _NOBODY, _EVERYBODY)
 
 
 def build_release(lease: Lease, xid: int, sender: bytes) -> bytes:
     """Return the frame that gives a lease back to its server (RFC 2131 4.4.6)."""
     head = {"xid": xid, "ciaddr": str(lease.address)}
-    message = _encode(Kind.RELEASE, lease.hardware_address, head, {"server_id": str(lease.server)})
+    message = _encode(Kind.RELEASE, lease, head, {"server_id": str(lease.server)})
     return bytes.fromhex(lease.via.replace(":", "")) + sender + _wrap(message, lease.address, lease.server)
 
 
-def _encode(kind: Kind, hardware_address: str, head: dict[str, Any], options: dict[str, Any]) -> bytes:
-    options = {"message_type": int(kind), "client_id": {"type": 1, "key": hardware_address}, **options}
+def _encode(kind: Kind, client: Identity | Lease, head: dict[str, Any], options: dict[str, Any]) -> bytes:
+    from pyroute2.dhcp.dhcp4msg import dhcp4msg
+
+    hardware_address, name = client.hardware_address, client.client_id.encode()
+    # kube-vip sends the bare name, so its first letter stands in the place of the type.
+    client_id = {"type": name[0], "key": name[1:]} if name else {"type": 1, "key": hardware_address}
+    options = {"message_type": int(kind), "client_id": client_id, **options}
     message: Any = dhcp4msg({"op": 1, "chaddr": hardware_address, **head, "options": options})  # Any: it has no types
     return bytes(message.encode().buf).ljust(_SHORTEST_BYTES, b"\0")
 
@@ -128,6 +136,8 @@ def read_answer(frame: bytes) -> Answer:
 
     :raises ValueError: when it is malformed, or gives an address or a time that is unusable.
     """
+    from pyroute2.dhcp.dhcp4msg import dhcp4msg
+
     try:
         message: Any = dhcp4msg(buf=_payload(frame)).decode()
         options = message["options"]

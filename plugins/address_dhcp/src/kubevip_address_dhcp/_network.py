@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 import socket
 from contextlib import ExitStack
+from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from anyio import Lock, fail_after, sleep, wait_readable
-from pyroute2.dhcp.dhcp4socket import listen_udp_port
-from pyroute2.ext import bpf
 
 from kubevip import Latest, in_background
 from kubevip_address_dhcp._messages import (
@@ -79,6 +79,8 @@ class Network:
         async with self._turn:
             await sleep(_SEND_SECONDS)
             if interface not in self._sockets:
+                # The import takes longer than a promise of raft.
+                await in_background(partial(import_module, "pyroute2.dhcp.dhcp4socket"))
                 self._sockets[interface] = _open_socket(await self._find_device(interface))
                 self._tasks.start_soon(self._read, interface)
             opened = self._sockets[interface]
@@ -122,6 +124,9 @@ class Network:
 
 def _open_socket(device: str) -> socket.socket:
     """Return a packet socket that gets the frames to the client's port, and no others."""
+    from pyroute2.dhcp.dhcp4socket import listen_udp_port
+    from pyroute2.ext import bpf
+
     with ExitStack() as stack:
         opened = stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0))
         compiled: Any = bpf.compile(listen_udp_port(CLIENT_PORT))  # Any: it has no types

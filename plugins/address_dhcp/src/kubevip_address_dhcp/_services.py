@@ -11,6 +11,7 @@ from attrs import frozen
 from kubevip_address_dhcp._lease import (
     Identity,
     make_hardware_address,
+    read_client_id,
     read_hardware_address,
     read_host_name,
     read_lease,
@@ -20,7 +21,7 @@ from kubevip_k8s.fields import inner, text
 from kubevip_k8s.pools import LEASED, asks_for_dhcp, condition_of
 
 if TYPE_CHECKING:
-    from kubevip_address_dhcp._config import DhcpAgentConfig
+    from kubevip_address_dhcp._agent_config import DhcpAgentConfig
     from kubevip_address_dhcp._lease import Lease
     from kubevip_k8s import JsonObject
 
@@ -68,17 +69,21 @@ def _wants_lease(service: JsonObject, config: DhcpAgentConfig) -> bool:
 def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> LeaseRequest:
     trusted: JsonObject = service if config.trust_annotations else {}
     hardware_address, host_name, refusal, requested = make_hardware_address(uid), "", "", None
-    name = "hwaddr"
+    name, client_id = "hwaddr", ""
     try:  # kube-vip lists a value for each address
         hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
         if given := _annotation(service, name := "loadbalancerHostname"):
             host_name = read_host_name(given)
+            if _annotation(trusted, "hwaddr"):  # kube-vip wrote it when it took a lease, under this name
+                client_id = read_client_id(given)
     except ValueError as error:
         refusal = f"annotation {_PREFIX}{name}: {error}"
     with suppress(ValueError):
         requested = IPv4Address(_annotation(trusted, "requestedIP").partition(",")[0])
     interface = _annotation(trusted, "serviceInterface")[:40] or config.interface
-    identity = Identity(hardware_address=hardware_address, host_name=host_name, interface=interface)
+    identity = Identity(
+        hardware_address=hardware_address, host_name=host_name, interface=interface, client_id=client_id
+    )
     return LeaseRequest(uid=uid, identity=identity, lease=read_lease(message), requested=requested, refusal=refusal)
 
 

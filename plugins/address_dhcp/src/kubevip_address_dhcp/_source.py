@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
+from ipaddress import IPv4Address
+from socket import AF_INET
 from typing import TYPE_CHECKING
 
-from anyio import Event, create_task_group, sleep
+from anyio import Event, create_task_group, fail_after, getaddrinfo, sleep
 
 from kubevip import in_background, save_file
 from kubevip_address_dhcp._client import Client
@@ -26,6 +29,7 @@ log = logging.getLogger("kubevip.dhcp")
 
 #: Changes that come together are published and stored together.
 GATHER_SECONDS = 0.2
+LOOK_UP_SECONDS = 3.0
 
 
 class DhcpSource:
@@ -52,8 +56,8 @@ class DhcpSource:
         published: Desired | None = None
         async with create_task_group() as tg:
             network = Network(self._host, tg)
-            for client in self._clients:
-                tg.start_soon(client.run, network, self._host.rng, self._note_change)
+            for entry, client in zip(self._config.addresses, self._clients, strict=True):
+                tg.start_soon(self._keep_lease, network, client, entry.host_name)
             while True:
                 self._changed = Event()
                 addresses = {it.name: it.lease.address for it in self._clients if it.lease is not None}
@@ -64,6 +68,16 @@ class DhcpSource:
                 stored = leases
                 await self._changed.wait()
                 await sleep(GATHER_SECONDS)
+
+    async def _keep_lease(self, network: Network, client: Client, host_name: str) -> None:
+        if client.lease is None and client.identity.client_id:
+            # A new Pod has no stored lease, but DNS knows the address that the cluster has.
+            with suppress(OSError, UnicodeError):
+                with fail_after(LOOK_UP_SECONDS):
+                    *_, (address, _) = (await getaddrinfo(host_name, None, family=AF_INET))[0]
+                await client.find_lease(network, IPv4Address(address), self._host.rng)
+                self._note_change()
+        await client.run(network, self._host.rng, self._note_change)
 
     def _note_change(self) -> None:
         self._changed.set()

@@ -21,7 +21,10 @@ def identity_of(entry: LeasedIPConfig) -> Identity:
     """Return the names by which the server knows an entry."""
     host_name = read_host_name(entry.host_name)
     hardware_address = read_hardware_address(entry.hardware_address or make_hardware_address(host_name))
-    return Identity(hardware_address=hardware_address, host_name=host_name, interface=entry.interface)
+    client_id = entry.host_name.partition(".")[0] if entry.identify_by_name else ""
+    return Identity(
+        hardware_address=hardware_address, host_name=host_name, interface=entry.interface, client_id=client_id
+    )
 
 
 def make_desired(config: DhcpSourceConfig, addresses: Mapping[str, IPv4Address]) -> Desired:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Provider, hookimpl, in_background
-from kubevip_address_dhcp._config import DhcpAgentConfig, DhcpSourceConfig
+from kubevip import Description, Provider, hookimpl
+from kubevip_address_dhcp._agent_config import DhcpAgentConfig
+from kubevip_address_dhcp._config import DhcpSourceConfig
 from kubevip_address_dhcp._virtual_ips import identity_of, make_desired
 
 if TYPE_CHECKING:
@@ -18,14 +17,9 @@ if TYPE_CHECKING:
     from kubevip.abc import Agent, ConfigSource
 
 
-async def _load_library() -> None:
-    await in_background(partial(import_module, "pyroute2.dhcp.dhcp4socket"))  # it takes longer than a promise of raft
-
-
 @asynccontextmanager
 async def open_source(config: DhcpSourceConfig, host: Host) -> AsyncGenerator[ConfigSource]:
     """Open the source; nothing is sent before it runs."""
-    await _load_library()
     from kubevip_address_dhcp._source import DhcpSource
 
     yield DhcpSource(config, host)
@@ -34,7 +28,6 @@ async def open_source(config: DhcpSourceConfig, host: Host) -> AsyncGenerator[Co
 @asynccontextmanager
 async def open_agent(config: DhcpAgentConfig, host: Host) -> AsyncGenerator[Agent]:
     """Open a connection to the API; nothing is sent before the agent runs."""
-    await _load_library()
     from kubevip_address_dhcp._agent import DhcpAgent
     from kubevip_k8s import open_api
 
@@ -62,6 +55,7 @@ SOURCE = Provider(
     describe=describe_source,
     foresee=lambda config: make_desired(config, {}),
 )
+
 
 AGENT = Provider(
     name="dhcp",
