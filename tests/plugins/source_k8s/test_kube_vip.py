@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
+
 import pytest
 from anyio import fail_after, sleep
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip_k8s import ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES
-from kubevip_k8s.testing import FakeCluster
+from kubevip import Snapshot
+from kubevip._contract.snapshot import VipStatus
+from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, NODES, SERVICES
+from kubevip_k8s.pools import ingress_addresses
+from kubevip_k8s.testing import Fail, FakeCluster
+from kubevip_source_k8s._config import EndpointsFrom, PrefixLengths, Share
 from kubevip_source_k8s._objects.service import Rules, request_of
 from kubevip_source_k8s._objects.status import apply_patch
 
@@ -124,3 +130,95 @@ async def test_port_filter_gets_the_ports_of_all_sharers():
     ) as source:
         await source.until(lambda: sorted(source.addresses) == [A, B])
         assert section(source, "port-filter") == {"open": {A: ["tcp/80", "tcp/81", "udp/68"]}}
+
+
+def vips(source):
+    return [vip for part in source.now.parts.values() for vip in part.vips]
+
+
+def stored(cluster, name="web"):
+    return next(it for it in cluster.list(SERVICES) if it["metadata"]["name"] == name)
+
+
+@pytest.mark.parametrize("refused", ["", "endpointslices", "endpoints"])
+async def test_source_reads_the_endpoints_that_it_may_read(refused):
+    cluster = cluster_with(service(policy="Local", annotations={"egress": "true"}))
+    cluster.fail(Fail(status=403), when=lambda it: it.path.endswith(f"/{refused}"))
+    cluster.put(ENDPOINT_SLICES, endpoint_slice("web", "10.0.0.1"))
+    subsets = [{"addresses": [{"ip": "10.0.0.2", "nodeName": "n1"}]}]
+    cluster.put(ENDPOINTS, {"metadata": {"namespace": "shop", "name": "web"}, "subsets": subsets})
+    async with following(cluster, endpoints=EndpointsFrom.AUTO, egress=True) as source:
+        await source.until_addresses(A)
+        source.hold(A)
+        await sleep(60)
+        assert section(source, "egress")["rules"][0]["sources"] == ["10.0.0.2" if "slices" in refused else "10.0.0.1"]
+        assert (source.source.status()["problems"], source.source.status()["api"]) == ([], "")
+
+
+async def test_source_reports_that_it_may_read_no_endpoints():
+    cluster = cluster_with(service(policy="Local"), service("db", ip=B))
+    cluster.fail(Fail(status=403), when=lambda it: "/endpoint" in it.path)
+    async with following(cluster, endpoints=EndpointsFrom.AUTO) as source:
+        await source.until_addresses(B)
+        await sleep(5)
+        assert "depend on them are left out" in source.source.status()["problems"][0]
+
+
+async def test_addresses_get_the_prefix_of_their_family():
+    async with following(cluster_with(service()), prefix_lengths=PrefixLengths(ipv4=24, ipv6=64)) as source:
+        await source.until_addresses(A)
+        assert str(vips(source)[0].subnet) == "192.168.0.0/24"
+
+
+@pytest.mark.parametrize(
+    ("devices", "chosen", "refused"),
+    [
+        (["", "eth1"], "eth1", 0),
+        (["eth1", "", "eth1"], "eth1", 0),
+        (["", ""], "eth0", 0),
+        (["", "eth1", "eth2"], "eth1", 1),
+    ],
+)
+async def test_services_share_unless_they_name_two_devices(devices, chosen, refused):
+    each = [
+        service(f"s{at}", ports=port(80 + at), annotations={"serviceInterface": it}) for at, it in enumerate(devices)
+    ]
+    async with following(cluster_with(*each), interface="eth0") as source:
+        await source.until_addresses(A)
+        assert (vips(source)[0].interface, len(source.source.status()["problems"])) == (chosen, refused)
+
+
+@pytest.mark.parametrize("share", [Share(addresses=(ip_address(A),)), Share(group="api")])
+async def test_service_shares_the_address_of_the_control_plane(share):
+    """The address gets no second holder and no filter, and no Service gets the port of the API."""
+    cluster = cluster_with(service(), service("greedy", ports=port(6443)))
+    async with following(cluster, share=share, only_service_ports=True) as source:
+        await sleep(5)
+        source.status.set(Snapshot(vips=[VipStatus(name="api", address=ip_address(A), group="api")]))
+        await sleep(5)
+        assert (source.addresses, section(source, "port-filter")) == ([], {"open": {}})
+        assert [len(ingress_addresses(stored(cluster, it))) for it in ("web", "greedy")] == [1, 0]
+        assert "already uses port 6443/TCP" in source.source.status()["problems"][0]
+
+
+@pytest.mark.parametrize(("node", "warnings"), [("n1", 0), ("n2", 1)])
+async def test_leader_holds_a_local_address_and_warns(node, warnings):
+    cluster = cluster_with(service(policy="Local"))
+    cluster.put(ENDPOINT_SLICES, endpoint_slice("web", "10.0.0.1", node=node))
+    async with following(cluster, election="one", follow_local_pods=False) as source:
+        await source.until_addresses(A)
+        await sleep(5)
+        assert vips(source)[0].group == "services"
+        assert ["svc_election" in it for it in source.source.status()["problems"]] == [True] * warnings
+
+
+async def test_holder_writes_its_name_into_the_service():
+    cluster = cluster_with(service(annotations={"vipHost": "n2"}))
+    async with following(cluster, write_holder=True, may_patch=False) as source:
+        await source.until_addresses(A)
+        source.hold(A)
+        await sleep(5)
+        assert stored(cluster)["metadata"]["annotations"]["kube-vip.io/vipHost"] == "n1"
+        cluster.put(SERVICES, apply_patch(stored(cluster), {"spec": {"loadBalancerIP": None}}))
+        await sleep(5)
+        assert not stored(cluster)["metadata"].get("annotations")

@@ -184,7 +184,7 @@ def test_similar_names_of_namespaces_are_kept_apart() -> None:
 def test_services_that_share_an_address_share_its_interface() -> None:
     cluster = Cluster(
         service(annotations={"serviceInterface": "eth1"}),
-        service("tls", ports=[{"port": 443}], created="2026-11-23T00:00:00Z"),
+        service("tls", ports=[{"port": 443}], annotations={"serviceInterface": "eth2"}, created="2026-11-23T00:00:00Z"),
     )
     assert cluster.vips[0].interface == "eth1"
     assert "already uses it on interface eth1" in cluster.problems[0]

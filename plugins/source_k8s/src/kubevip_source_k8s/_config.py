@@ -8,8 +8,9 @@ from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
-from attrs import field, frozen
+from attrs import field, frozen, validators
 
+from kubevip import IPAddress, Port
 from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, PoolPlaces
 
 _NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
@@ -74,6 +75,7 @@ class EndpointsFrom(enum.Enum):
 
     SLICES = "slices"
     ENDPOINTS = "endpoints"
+    AUTO = "auto"
 
 
 class NodeState(enum.Enum):
@@ -105,6 +107,33 @@ def _check_interface(_: object, __: object, name: str) -> None:
 
 
 @frozen(kw_only=True)
+class PrefixLengths:
+    """The subnets of the addresses, which get a route where the device has no address in them."""
+
+    ipv4: int = field(default=32, validator=[validators.ge(1), validators.le(32)])
+    """The length of the prefix of IPv4 addresses."""
+    ipv6: int = field(default=128, validator=[validators.ge(1), validators.le(128)])
+    """The length of the prefix of IPv6 addresses."""
+
+    def length_for(self, address: IPAddress) -> int | None:
+        """Return the length for an address; None: it stands alone."""
+        length = self.ipv4 if address.version == 4 else self.ipv6
+        return None if length == address.max_prefixlen else length
+
+
+@frozen(kw_only=True)
+class Share:
+    """Addresses that something else holds, such as the control plane's. Services may have other ports of them."""
+
+    addresses: tuple[IPAddress, ...] = ()
+    """The addresses."""
+    group: str | None = None
+    """A group of this configuration, whose addresses count, too."""
+    reserved_ports: tuple[Port, ...] = (Port(6443),)
+    """The TCP ports that no Service may have there."""
+
+
+@frozen(kw_only=True)
 class K8sSourceConfig(ApiOptions):
     """The objects to read of a cluster, and how their addresses are held."""
 
@@ -132,6 +161,10 @@ class K8sSourceConfig(ApiOptions):
     """Where the pools are, as for the agent `cloud-provider`. Named pools then say which nodes announce, and how."""
     interface: str = field(default="auto", validator=_check_interface)
     """Device of the addresses where a Service names none; auto: the one whose subnet holds the address."""
+    prefix_lengths: PrefixLengths = PrefixLengths()
+    """The subnets of the addresses, for a network in which the nodes have no address of their own."""
+    share: Share | None = None
+    """Addresses that something else holds, and that Services may ask for. The source only writes their status."""
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
     bgp: Mapping[str, object] | None = field(default=None, repr=False)
@@ -148,6 +181,9 @@ class K8sSourceConfig(ApiOptions):
     NAMESPACE/plunder-lock for configmap."""
     lease_per_service: bool = False
     """Whether each Service has the Lease that kube-vip gives it; `election` then names one with `scope: named`."""
+    follow_local_pods: bool = True
+    """Whether the address of a Service of the policy Local goes to a node with one of its Pods. Switch it off where
+    `election` has one holder for all groups: that node then holds the address, and warns while it has no such Pod."""
     former_lease: str | None = field(default=None, validator=_check_lease)
     """NAMESPACE/NAME of the Lease by which other Pods held the addresses before `election` or `group` did. Nothing is
     held here while one of them has it; when it is free, these nodes take it for good."""
@@ -160,9 +196,12 @@ class K8sSourceConfig(ApiOptions):
     last_resort: bool = True
     """Whether an excluded node holds the addresses that no other node can hold; a cordoned one always does."""
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
-    """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects."""
+    """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects. auto, with mode services:
+    EndpointSlices, and Endpoints where the server refuses those."""
     write_status: bool = True
     """Whether the holder writes the addresses into the status of the Services."""
+    write_holder: bool = False
+    """Whether the holder also writes its name into the annotation kube-vip.io/vipHost, as kube-vip does."""
     may_patch: bool = True
     """Whether the credentials may patch the status of a Service; else it is read and updated."""
     egress: bool = False
@@ -205,6 +244,10 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("peerAnnotations: expected a prefix such as bgp.example.com, and a section bgp beside it")
         if self.pools is not None and self.mode is Mode.CONFIG_MAP:
             raise ValueError("pools: use it with mode services")
+        if self.share is not None and self.balances:
+            raise ValueError("share: use it with mode services, and with balance: kube-proxy")
+        if self.endpoints is EndpointsFrom.AUTO and self.mode is Mode.CONFIG_MAP:
+            raise ValueError("endpoints: use auto with mode services; here name slices or endpoints")
         if not self.announce:
             raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
 

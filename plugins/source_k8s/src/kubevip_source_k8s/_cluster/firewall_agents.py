@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from random import Random
 
-    from kubevip import Desired
+    from kubevip import Desired, IPAddress
     from kubevip_k8s import Api
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._config import K8sSourceConfig
@@ -41,7 +41,7 @@ class FirewallAgents:
         self._nodes = Reflector(api, NODES, keep=pod_networks_of, rng=rng, is_optional=True)
         self._egress: dict[Key, Egress] = {}
         self._is_needed = Latest(False)
-        self._held: set[str] = set()
+        self._held: dict[str, IPAddress] = {}
         self._cluster: list[str] | None = None  # until the Nodes are listed
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
@@ -59,9 +59,12 @@ class FirewallAgents:
             tg.start_soon(self._nodes.run, self._on_nodes)
             seen = Snapshot()
             while True:
-                snapshot, before = status.value, set(self._held)
+                snapshot, before = status.value, dict(self._held)
                 for name, vip in snapshot.vips_since(seen).items():
-                    (self._held.add if vip is not None and vip.is_held else self._held.discard)(name)
+                    if vip is not None and vip.is_held:
+                        self._held[name] = vip.address
+                    else:
+                        self._held.pop(name, None)
                 if self._held != before:
                     self._on_change()
                 seen = snapshot
@@ -72,12 +75,15 @@ class FirewallAgents:
         desired, granted = translation.desired, translation.granted
         if self._config.egress:
             rules: list[Mapping[str, object]] = []
+            here = set(self._held.values() if self._egress else ())
             for key, egress in sorted(self._egress.items()) if self._cluster is not None else ():
-                held = [it for it in granted.get(key, ()) if str(it) in self._held]
+                held = [it for it in granted.get(key, ()) if it in here]
                 rules += egress_rules(egress, held, self._translator.local_endpoints(key))
             desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
         if self._config.only_service_ports:
             ports = open_ports((self._translator.request(key), addresses) for key, addresses in granted.items())
+            for address in self._translator.held_elsewhere:  # its holder has ports of its own
+                ports.pop(str(address), None)
             desired = with_agent(desired, "port-filter", {"open": ports})
         return desired
 

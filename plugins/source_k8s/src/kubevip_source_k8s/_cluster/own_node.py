@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 #: Subnets seldom change, and a holder has to read thousands of addresses to find them.
 POLL_SECONDS = 30.0
+#: The pauses grow from this one: at a start kube-vip's leftovers go, which look like the node's own addresses.
+FIRST_POLL_SECONDS = 2.0
 
 log = logging.getLogger("kubevip.k8s")
 
@@ -44,8 +46,10 @@ async def follow_subnets(
 
     on_change(known := await read())
     task_status.started()
+    pause = FIRST_POLL_SECONDS
     while True:
-        await sleep(POLL_SECONDS)
+        await sleep(pause)
+        pause = min(1.5 * pause, POLL_SECONDS)
         if (found := await read()) != known:
             on_change(known := found)
 

@@ -9,33 +9,33 @@ from typing import TYPE_CHECKING, Any, cast
 from anyio import create_task_group, sleep
 from anyio.lowlevel import checkpoint
 
-from kubevip import Latest
+from kubevip import Snapshot
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, PoolMaps, Reflector
 from kubevip_k8s.pools import labels_of
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
-from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
+from kubevip_source_k8s._cluster.scope import Scope
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
 from kubevip_source_k8s._objects.advertising import Advertising
-from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service, kept_service_with_labels
+from kubevip_source_k8s._objects.kept import EndpointIndex
 from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
-from kubevip_source_k8s._objects.terms import PLACES, source_name, terms_of
+from kubevip_source_k8s._objects.terms import source_name, terms_of
 from kubevip_source_k8s._objects.translation import Translator
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
     from random import Random
 
-    from kubevip import Feed, IPAddress, Machine, PersistentMap, Problem, Snapshot
+    from kubevip import Feed, IPAddress, Latest, Machine, PersistentMap
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
     from kubevip_k8s.pools import Pools
     from kubevip_source_k8s._cluster.memory import Memory
-    from kubevip_source_k8s._config import K8sSourceConfig
+    from kubevip_source_k8s._config import K8sSourceConfig, Share
     from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
@@ -43,63 +43,6 @@ if TYPE_CHECKING:
 
 #: An election that has just opened may know no leader for so long.
 SETTLE_SECONDS = 3.0
-
-
-class Scope:
-    """A namespace, or the whole cluster, that is read by itself: a forbidden scope delays no other.
-
-    :param namespace: None: all.
-    """
-
-    def __init__(
-        self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, memory: Memory | None
-    ) -> None:
-        endpoints, kept = ENDPOINTS_BY[config.endpoints]
-        needs_labels = config.pools is not None and config.pools.metallb is not None
-        self.services: Reflector[JsonObject] = remembering_reflector(
-            api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, memory, namespace
-        )
-        self.endpoints: Reflector[EndpointList] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
-        self.needs_endpoints = Latest(False)
-        """Whether any Service has ever depended on endpoints; until then they are not listed."""
-        self.waiting: dict[Key, AddressRequest] = {}
-        """Requests that wait for the first list of endpoints; until then their Services stay as they were."""
-        self._where = f"in namespace {namespace}" if namespace is not None else "of the cluster"
-        self._kinds: dict[str, Reflector[Any]] = {  # Any: the kept form differs by kind
-            SERVICES.kind: self.services,
-            endpoints.kind: self.endpoints,
-        }
-
-    @property
-    def reflectors(self) -> tuple[Reflector[Any], ...]:
-        """The reflectors of Services and of endpoints."""
-        return tuple(self._kinds.values())
-
-    @property
-    def is_ready(self) -> bool:
-        """Whether the Services and the needed endpoints are listed, or may not be read."""
-        is_listed = self.services.synced.value or bool(self.services.refusal.value)
-        return is_listed and (not self.waiting or bool(self.endpoints.refusal.value))
-
-    def wait(self, key: Key, request: AddressRequest) -> None:
-        """Keep the request of a Service until its endpoints are known."""
-        self.waiting[key] = request
-        self.needs_endpoints.set(True)
-
-    def problems(self) -> Iterator[Problem]:
-        """Yield a problem for each collection that may not be read."""
-        for kind, reflector in self._kinds.items():
-            if not (why := reflector.refusal.value):
-                continue
-            if reflector.synced.value:
-                outcome = "changes of them are not seen"
-            elif reflector is self.services:
-                outcome = "they get no addresses"
-            elif not self.waiting:  # they would only demote routes
-                continue
-            else:
-                outcome = "Services that depend on them are left out"
-            yield PLACES.problem(f"{kind}s {self._where} cannot be read, so {outcome}: {why}")
 
 
 class ServicesSource:
@@ -148,6 +91,7 @@ class ServicesSource:
                 on_taken=self._on_taken,
             )
         self._translator = Translator(terms) if self._former is None else Translator(terms, self._former.may_hold)
+        self._translator.set_held_elsewhere(frozenset(config.share.addresses if config.share is not None else ()))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
         self._publication: Publication = Publication(
@@ -171,6 +115,8 @@ class ServicesSource:
             is_pending=self._is_pending,
             rng=rng,
             may_patch=config.may_patch,
+            holder=node if config.write_holder else "",
+            is_held_elsewhere=lambda address: address in self._translator.held_elsewhere,
         )
 
         self._own_node = OwnNode(api, node)
@@ -189,7 +135,7 @@ class ServicesSource:
         self._pool_maps: PoolMaps | None = None
         if config.pools is not None:
             self._pool_maps = PoolMaps(api, config.pools, rng, memory.recall if memory is not None else lambda _: None)
-        self._translator.knows_endpoints = lambda: all(it.endpoints.synced.value for it in self._scopes)
+        self._translator.knows_endpoints = lambda: all(it.has_endpoints.value for it in self._scopes)
         self._update_announcer()
 
     async def run(self, feed: Feed) -> None:
@@ -211,11 +157,13 @@ class ServicesSource:
             if self._config.drain_when or self._needs_labels:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
+            if self._config.share is not None and self._config.share.group is not None:
+                tg.start_soon(self._follow_shared_group, self._config.share, feed.status)
             if self._memory is not None:
                 tg.start_soon(self._memory.keep, reflectors)
             for scope in self._scopes:
                 tg.start_soon(scope.services.run, partial(self._on_services, scope))
-                tg.start_soon(self._follow_endpoints, scope)
+                tg.start_soon(scope.follow_endpoints, self._on_endpoints)
                 tg.start_soon(self._apply_waiting, scope)
                 for reflector in scope.reflectors:
                     tg.start_soon(self._follow_refusal, reflector)
@@ -291,14 +239,14 @@ class ServicesSource:
             is_gone = change.kind is ChangeKind.DELETED
             request = None if is_gone else request_of(change.object, self._rules)
             self._advice.set_request(change.key, request)
-            if request is None or scope.endpoints.synced.value or not self._translator.needs_endpoints(request):
+            if request is None or scope.has_endpoints.value or not self._translator.needs_endpoints(request):
                 has_changed |= self._apply_request(scope, change.key, request)
             else:
                 scope.wait(change.key, request)
         if has_changed:
             self._publication.touch()
         self._writer.touch(change.key for change in changes)
-        if scope.waiting and scope.endpoints.refusal.value:
+        if scope.waiting and scope.endpoints_refusal:
             self._report_refusals()
 
     def _apply_request(self, scope: Scope, key: Key, request: AddressRequest | None) -> bool:
@@ -309,13 +257,27 @@ class ServicesSource:
             self._translator.set_endpoints(request.service, self._endpoint_index.endpoints(request.service))
         return has_changed
 
-    async def _follow_endpoints(self, scope: Scope) -> None:
-        await scope.needs_endpoints.wait_until(bool)
-        await scope.endpoints.run(self._on_endpoints)
+    async def _follow_shared_group(self, share: Share, status: Latest[Snapshot]) -> None:
+        """Add the addresses of the shared group to those that something else holds; DNS or DHCP may change them."""
+        seen, found = Snapshot(), dict[str, "IPAddress"]()
+        while True:
+            snapshot = status.value
+            for name, vip in snapshot.vips_since(seen).items():
+                if vip is not None and vip.group == share.group:
+                    found[name] = vip.address
+                else:
+                    found.pop(name, None)
+            if (addresses := frozenset((*share.addresses, *found.values()))) != self._translator.held_elsewhere:
+                self._translator.set_held_elsewhere(addresses)
+                self._publication.touch()
+                self._writer.touch(cast("Key", key) for it in addresses for key in self._translator.sharers(it))
+            seen = snapshot
+            await status.wait_for_change(snapshot)
 
     async def _apply_waiting(self, scope: Scope) -> None:
         """Apply the waiting requests, some at a time, when the endpoints have been listed."""
-        await scope.endpoints.synced.wait_until(bool)
+        await scope.has_endpoints.wait_until(bool)
+        self._report_refusals()  # the other kind of endpoints may have been refused
         if self._translator.uses_bgp:
             self._on_taken(None)  # Services that still have no endpoints are demoted now
         while scope.waiting:
@@ -334,7 +296,7 @@ class ServicesSource:
         """Report the collections that may not be read, also to the Services that wait for them."""
         self._publication.set_other_problems(tuple(problem for scope in self._scopes for problem in scope.problems()))
         for scope in self._scopes:
-            if why := scope.endpoints.refusal.value:
+            if why := scope.endpoints_refusal:
                 for request in islice(scope.waiting.values(), EVENT_BURST):
                     self._publication.send_event(request.owner, "LeftOut", f"its endpoints cannot be read: {why}")
 

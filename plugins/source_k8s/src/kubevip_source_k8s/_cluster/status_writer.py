@@ -83,6 +83,8 @@ class StatusWriter:
     :param group: the group that holds the addresses, except those of the policy Local.
     :param is_pending: returns whether a Service's current request may still be missing from the grants.
     :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
+    :param holder: this node's name, for the Services whose address it holds alone; "": no Service names its holder.
+    :param is_held_elsewhere: returns whether something else holds an address. Any node writes its status then.
     """
 
     def __init__(
@@ -98,13 +100,17 @@ class StatusWriter:
         is_pending: Callable[[Key], bool],
         rng: Random,
         may_patch: bool = True,
+        holder: str = "",
+        is_held_elsewhere: Callable[[IPAddress], bool] = lambda address: False,
     ) -> None:
         self._api, self._service, self._services, self._is_pending = api, service, services, is_pending
         self._sharers, self._may_patch = sharers, may_patch
+        self._holder, self._is_held_elsewhere = holder, is_held_elsewhere
         self._ip_mode, self._source, self._group, self._rng = ip_mode, source, group, rng
         self._granted: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._seen = Snapshot()
-        self._held: dict[str, IPAddress] = {}
+        self._held: dict[str, str] = {}  # the group of each virtual IP
+        self._shared_groups: set[str] = set()
         self._in_use: dict[IPAddress, float] = {}  # when each address is to be reported
         self._looked_at = -math.inf
         self._role: _Role = _Role.FOLLOWS
@@ -152,8 +158,7 @@ class StatusWriter:
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             await self._wakeup.wait()
-            is_shared = any(it.has_many_holders for it in self._seen.groups)
-            await sleep(GATHER_SECONDS + (SPREAD_SECONDS * self._rng.random() if is_shared else 0.0))
+            await sleep(GATHER_SECONDS + (SPREAD_SECONDS * self._rng.random() if self._shared_groups else 0.0))
             self._wakeup = Event()
             try:
                 await self._settle_all()
@@ -185,9 +190,10 @@ class StatusWriter:
                 if vip.health.is_in_use:
                     self._in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
             elif name not in self._held:
-                self._held[name] = vip.address
+                self._held[name] = vip.group
                 self._in_use.pop(vip.address, None)
                 self.touch(self._sharers(vip.address))
+        self._shared_groups = {it.name for it in snapshot.groups if it.has_many_holders}
         role = self._role_in(snapshot)
         if role is not self._role and role is not _Role.FOLLOWS:
             self.touch(self._services())
@@ -234,7 +240,7 @@ class StatusWriter:
             if all(self._in_use[it] <= current_time() for it in in_use):
                 now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
                 await self._send(key, in_use_patch(service, in_use, now), STRATEGIC_MERGE_PATCH)
-        elif addresses and str(addresses[0]) in self._held:
+        elif addresses and (str(addresses[0]) in self._held or self._is_held_elsewhere(addresses[0])):
             self._cleared.discard(key)
             await self._show(key, service, addresses)
         elif addresses and set(shown) <= set(addresses):
@@ -250,13 +256,18 @@ class StatusWriter:
 
     async def _show(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
         if names_address(service):
-            patch = status_patch(service, addresses, self._ip_mode, self._source)
+            patch = status_patch(service, addresses, self._ip_mode, self._source, self._holder_of(addresses[0]))
         else:
             patch = mode_patch(service, self._ip_mode)
         if (answer := await self._send(key, patch)) is not None:
             log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)))
             if not knows_ip_mode(answer):
                 self._ip_mode = ""
+
+    def _holder_of(self, address: IPAddress) -> str:
+        """Return the name to write as the holder; "" where several nodes would overwrite one another's."""
+        group = self._held.get(str(address))
+        return "" if group is None or group in self._shared_groups else self._holder
 
     async def _send(self, key: Key, patch: JsonObject | None, kind: str = MERGE_PATCH) -> JsonObject | None:
         """Return the Service as it is after the patch; None if nothing was written."""

@@ -126,16 +126,23 @@ class AddressRequest:
         """The place of the object, for problems."""
         return places_of(self.owner, self.path)
 
-    def why_not_share(self, address: IPAddress, first: AddressRequest, taken: Mapping[tuple[int, str], str]) -> str:
+    def why_not_share(
+        self,
+        address: IPAddress,
+        first: AddressRequest,
+        taken: Mapping[tuple[int, str], str],
+        placing: AddressRequest | None = None,
+    ) -> str:
         """Return why this request cannot share `address` with `first`; "" if it can.
 
         :param taken: the label of the request that has each port (number, protocol) of the address.
+        :param placing: the sharer that names the device, if one does.
         """
         is_agreed = address in self.shown or (self.sharing_key and self.sharing_key == first.sharing_key)
         if self.service[0] != first.service[0] and not is_agreed:
             return f"{first.label}, of another namespace, already uses it"
-        if self.interface != first.interface:
-            return f"{first.label} already uses it on interface {first.interface}; use the same one"
+        if placing is not None and self.interface not in ("auto", placing.interface):
+            return f"{placing.label} already uses it on interface {placing.interface}; use the same one"
         for port in self.ports:
             if (other := taken.get((port.number, port.protocol))) is not None:
                 return f"{other} already uses port {port.number}/{port.protocol} of it; choose another port or address"

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 #: The annotation; its value is the addresses that were written, separated by commas, a space and the source.
 WRITTEN = "kubevip.io/status-written"
+#: kube-vip's annotation; its value is the node that holds the addresses.
+HOLDER = "kube-vip.io/vipHost"
 
 
 def ingress_of(service: JsonObject) -> list[JsonObject]:
@@ -37,10 +39,13 @@ def wanted_ingress(addresses: Sequence[IPAddress], ip_mode: str) -> list[JsonObj
     return [{"ip": str(address), **({"ipMode": ip_mode} if ip_mode else {})} for address in addresses]
 
 
-def status_patch(service: JsonObject, addresses: Sequence[IPAddress], ip_mode: str, source: str) -> JsonObject | None:
+def status_patch(
+    service: JsonObject, addresses: Sequence[IPAddress], ip_mode: str, source: str, holder: str = ""
+) -> JsonObject | None:
     """Return the merge patch that writes `addresses` into the status; None when the status has them already.
 
     :param source: the name of the writing source: unique in the cluster, and the same on all its nodes.
+    :param holder: the node to name in `HOLDER`; "": that annotation stays as it is.
     """
     ingress = wanted_ingress(addresses, ip_mode)
     now = [
@@ -50,6 +55,8 @@ def status_patch(service: JsonObject, addresses: Sequence[IPAddress], ip_mode: s
     if not ip_mode:
         now = [{key: value for key, value in item.items() if key != "ipMode"} for item in now]
     mark = f"{','.join(sorted(map(str, addresses)))} {source}"
+    if holder and text(service, "metadata", "annotations", HOLDER) != holder:
+        return _patch(service, ingress, mark, {HOLDER: holder})
     if sorted(map(repr, now)) == sorted(map(repr, ingress)) and _mark_of(service) == mark:
         return None
     return _patch(service, ingress, mark)
@@ -110,7 +117,9 @@ def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
     is_as_written = all("ip" in item for item in ingress) and written == ",".join(
         sorted(text(item, "ip") for item in ingress)
     )
-    return _patch(service, None if is_as_written else ingress, None)
+    if not is_as_written:
+        return _patch(service, ingress, None)
+    return _patch(service, None, None, {HOLDER: None} if text(service, "metadata", "annotations", HOLDER) else None)
 
 
 def knows_ip_mode(answer: JsonObject) -> bool:
@@ -122,8 +131,10 @@ def _mark_of(service: JsonObject) -> str:
     return text(service, "metadata", "annotations", WRITTEN)
 
 
-def _patch(service: JsonObject, ingress: list[JsonObject] | None, mark: str | None) -> JsonObject:
+def _patch(
+    service: JsonObject, ingress: list[JsonObject] | None, mark: str | None, more: JsonObject | None = None
+) -> JsonObject:
     return {
-        "metadata": {"resourceVersion": version_of(service), "annotations": {WRITTEN: mark}},
+        "metadata": {"resourceVersion": version_of(service), "annotations": {WRITTEN: mark, **(more or {})}},
         "status": {"loadBalancer": {"ingress": ingress or None}},
     }

@@ -35,7 +35,10 @@ def terms_of(config: K8sSourceConfig, node: str) -> SourceSettings:
         group=group,
         balances=config.balances,
         interface=config.interface,
+        prefix_lengths=config.prefix_lengths,
         announcers=config.announce,
+        follows_local_pods=config.follow_local_pods,
+        reserved_ports=config.share.reserved_ports if config.share is not None else (),
         proxy=config.proxy,
         local_election=OWN_LOCAL if own else config.election or "",
         has_device_groups=config.group is None and not own,  # further Leases would need further rights

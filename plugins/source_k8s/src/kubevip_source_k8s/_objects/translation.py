@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from attrs import evolve, field, frozen
 
-from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
+from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, Severity, VirtualIP
 from kubevip_k8s.leases import group_with_leases
+from kubevip_source_k8s._config import PrefixLengths
 from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
@@ -42,7 +43,8 @@ class SourceSettings:
     `group` holds the addresses; each address of the policy Local has a group of its own name in the election
     `local_election` ("": the only one that is configured). `instances` are the elections that are the source's own,
     `groups` the groups. With `has_device_groups` the addresses of objects that name a device have a group for each
-    device, so that a device that some nodes lack moves no other address.
+    device, so that a device that some nodes lack moves no other address. Without `follows_local_pods` the policy Local
+    chooses no holder. No object gets the `reserved_ports` (TCP) of an address that something else holds.
     """
 
     node: str
@@ -50,7 +52,10 @@ class SourceSettings:
     balances: bool
     interface: str = "auto"
     announcers: tuple[str, ...] = ("address", "arp")
+    prefix_lengths: PrefixLengths = field(factory=PrefixLengths)
     proxy: str = ""
+    follows_local_pods: bool = True
+    reserved_ports: tuple[int, ...] = ()
     local_election: str = ""
     has_device_groups: bool = False
     writes_status: bool = False
@@ -123,6 +128,8 @@ class Translator:
         self._ban: Ban | None = None
         self._subnets = Subnets()
         self._advertising = Advertising()
+        self.held_elsewhere: frozenset[IPAddress] = frozenset()
+        """The addresses that something else holds. Objects are granted them, and they get no virtual IP."""
         self._devices: Counter[str] = Counter()
         self._near: Counter[bool | None] = Counter()
         self._requests: dict[Hashable, AddressRequest] = {}
@@ -222,6 +229,11 @@ class Translator:
         """Set the subnets of this node."""
         self._subnets = subnets
         self.reconsider(None)
+
+    def set_held_elsewhere(self, addresses: frozenset[IPAddress]) -> None:
+        """Set the addresses that something else holds."""
+        self._dirty_addresses.update(dict.fromkeys(sorted(addresses ^ self.held_elsewhere, key=str)))
+        self.held_elsewhere = addresses
 
     def set_advertising(self, advertising: Advertising) -> None:
         """Set the named pools, and the labels of this node."""
@@ -349,19 +361,25 @@ class Translator:
         refused: dict[Hashable, Problem] = {}
         taken: dict[tuple[int, str], str] = {}
         of_node = f"node {self._terms.node} has it as its own; choose another" if self._subnets.is_own(address) else ""
+        if address in self.held_elsewhere:
+            taken, of_node = {(port, "TCP"): "its holder" for port in self._terms.reserved_ports}, ""
+        placing: AddressRequest | None = None
         for key in claims:
             request = self._requests[key]
-            if why := of_node or request.why_not_share(address, first, taken):
+            if why := of_node or request.why_not_share(address, first, taken, placing):
                 refused[key] = request.places.problem(f"{address}: {why}")
                 continue
             sharers.append(key)
+            placing = placing or (request if request.interface != "auto" else None)
             taken.update({(port.number, port.protocol): request.label for port in request.ports})
         return _Grant(sharers=tuple(sharers), refused=refused)
 
     def _place(self, address: IPAddress, grant: _Grant) -> _Grant:
         """Add the virtual IP and its group, if this node stands for the address."""
         terms, requests = self._terms, [self._requests[key] for key in grant.sharers]
-        local = [request for request in requests if request.only_local]
+        if address in self.held_elsewhere:
+            return grant
+        local = [request for request in requests if request.only_local and terms.follows_local_pods]
         if terms.writes_status and not any(
             address in request.shown or self._nodes_of(request) - {""} for request in local
         ):
@@ -378,7 +396,8 @@ class Translator:
             name=str(address),
             address=address,
             group=terms.group,
-            interface=first.interface if first.interface != "auto" else terms.interface,
+            prefix_length=terms.prefix_lengths.length_for(address),
+            interface=next((it.interface for it in requests if it.interface != "auto"), terms.interface),
             announcers=terms.announcers,
             places=first.places_with(GROUP),
         )
@@ -446,6 +465,8 @@ class Translator:
             candidates = self._nodes_of(request) if request.only_local else None
             if why := self._ban.explain(candidates):
                 problems.append(request.places.problem(why))
+        if request.only_local and (why := self._why_pods_are_missed(request, granted)):
+            problems.append(request.places.problem(why, "spec", "externalTrafficPolicy", severity=Severity.WARNING))
         holdable = [address for address in granted if self._grants[address].vip is not None]
         balancers: list[LoadBalancer] = []
         if self._terms.balances:
@@ -453,6 +474,17 @@ class Translator:
             balancers, lacking = balancers_of(request, holdable, endpoints, self._terms.proxy)
             problems += lacking
         return _Result(balancers=tuple(balancers), problems=tuple(problems), granted=tuple(granted))
+
+    def _why_pods_are_missed(self, request: AddressRequest, granted: Sequence[IPAddress]) -> str:
+        """Return a warning if this node may hold an address of the policy Local although only other nodes have Pods."""
+        is_shared, nodes = not self.held_elsewhere.isdisjoint(granted), self._nodes_of(request)
+        if not granted or not nodes or self._terms.node in nodes or (self._terms.follows_local_pods and not is_shared):
+            return ""
+        remedy = "give it an address of its own" if is_shared else "elect for each Service (kube-vip's svc_election)"
+        return (
+            f"its address does not follow its Pods, so clients get no answer while node {self._terms.node} holds it; "
+            f"use the policy Cluster, run a Pod on each node, or {remedy}"
+        )
 
 
 def _with(

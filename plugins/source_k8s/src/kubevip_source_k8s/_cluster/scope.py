@@ -1,0 +1,133 @@
+"""Reads the Services of one namespace, or of all, and their endpoints."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from anyio import CancelScope, create_task_group, move_on_after
+
+from kubevip import Latest
+from kubevip_k8s import SERVICES
+from kubevip_source_k8s._cluster.memory import remembering_reflector
+from kubevip_source_k8s._config import EndpointsFrom
+from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, kept_service, kept_service_with_labels
+from kubevip_source_k8s._objects.terms import PLACES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from random import Random
+
+    from kubevip import Problem
+    from kubevip_k8s import Api, Change, JsonObject, Reflector
+    from kubevip_k8s.fields import Key
+    from kubevip_source_k8s._cluster.memory import Memory
+    from kubevip_source_k8s._config import K8sSourceConfig
+    from kubevip_source_k8s._objects.kept import EndpointList
+    from kubevip_source_k8s._objects.request import AddressRequest
+
+    OnEndpoints = Callable[[Sequence[Change[EndpointList]]], None]
+
+#: A failure that is no refusal wakes no task.
+POLL_SECONDS = 1.0
+
+
+class Scope:
+    """A namespace, or the whole cluster, that is read by itself: a forbidden scope delays no other.
+
+    With `endpoints: auto` there are two kinds of endpoints. The second is tried once the server has refused the first,
+    and the kind that is listed first stays for as long as the source runs.
+
+    :param namespace: None: all.
+    """
+
+    def __init__(
+        self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, memory: Memory | None
+    ) -> None:
+        needs_labels = config.pools is not None and config.pools.metallb is not None
+        self.services: Reflector[JsonObject] = remembering_reflector(
+            api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, memory, namespace
+        )
+        kinds = ENDPOINTS_BY.values() if config.endpoints is EndpointsFrom.AUTO else [ENDPOINTS_BY[config.endpoints]]
+        self._kinds: dict[Reflector[EndpointList], str] = {
+            remembering_reflector(api, resource, kept, rng, memory, namespace): resource.kind
+            for resource, kept in kinds
+        }
+        self._runs: dict[Reflector[EndpointList], CancelScope] = {}
+        self._memory = memory
+        self.needs_endpoints = Latest(False)
+        """Whether any Service has ever depended on endpoints; until then they are not listed."""
+        self.has_endpoints = Latest(False)
+        """Whether the endpoints have been listed."""
+        self.waiting: dict[Key, AddressRequest] = {}
+        """Requests that wait for the first list of endpoints; until then their Services stay as they were."""
+        self._where = f"in namespace {namespace}" if namespace is not None else "of the cluster"
+
+    @property
+    def reflectors(self) -> tuple[Reflector[Any], ...]:  # Any: the kept form differs by kind
+        """The reflectors of Services, and of the kinds of endpoints that may still be used."""
+        return self.services, *self._kinds
+
+    @property
+    def endpoints_refusal(self) -> str:
+        """Why the server refuses every kind of endpoints; "" if it does not."""
+        refusals = [it.refusal.value for it in self._kinds]
+        return refusals[0] if all(refusals) else ""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the Services and the needed endpoints are listed, or may not be read."""
+        is_listed = self.services.synced.value or bool(self.services.refusal.value)
+        return is_listed and (not self.waiting or bool(self.endpoints_refusal))
+
+    def wait(self, key: Key, request: AddressRequest) -> None:
+        """Keep the request of a Service until its endpoints are known."""
+        self.waiting[key] = request
+        self.needs_endpoints.set(True)
+
+    async def follow_endpoints(self, on_changes: OnEndpoints) -> None:
+        """Report the changes of endpoints from when they are needed, until cancelled."""
+        await self.needs_endpoints.wait_until(bool)
+        self._runs = {it: CancelScope() for it in self._kinds}
+        first = next(iter(self._kinds))
+
+        async def follow(reflector: Reflector[EndpointList]) -> None:
+            with self._runs[reflector]:
+                while reflector is not first and not self._may_replace(first, reflector):
+                    with move_on_after(POLL_SECONDS):
+                        await first.refusal.wait_until(bool)
+                await reflector.run(partial(self._on_endpoints, reflector, on_changes))
+
+        async with create_task_group() as tg:
+            for each in self._runs:
+                tg.start_soon(follow, each)
+
+    def _may_replace(self, first: Reflector[EndpointList], second: Reflector[EndpointList]) -> bool:
+        """Return whether the first kind is refused, or the server is away and the second has a saved copy."""
+        has_copy = self._memory is not None and self._memory.recall(second.path) is not None
+        return bool(first.refusal.value or (first.problem and has_copy))
+
+    def _on_endpoints(
+        self, reflector: Reflector[EndpointList], on_changes: OnEndpoints, changes: Sequence[Change[EndpointList]]
+    ) -> None:
+        if reflector not in self._kinds:
+            return
+        for other in self._kinds.keys() - {reflector}:
+            del self._kinds[other]
+            self._runs[other].cancel()
+        if reflector.synced.value and not self.has_endpoints.value:
+            self.has_endpoints.set(True)
+        on_changes(changes)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for each collection that may not be read."""
+        unseen = "changes of them are not seen"
+        if why := self.services.refusal.value:
+            yield self._problem(SERVICES.kind, unseen if self.services.synced.value else "they get no addresses", why)
+        # Where no Service waits for them, they would only demote routes.
+        if (why := self.endpoints_refusal) and (self.has_endpoints.value or self.waiting):
+            outcome = unseen if self.has_endpoints.value else "Services that depend on them are left out"
+            yield self._problem(next(iter(self._kinds.values())), outcome, why)
+
+    def _problem(self, kind: str, outcome: str, why: str) -> Problem:
+        return PLACES.problem(f"{kind}s {self._where} cannot be read, so {outcome}: {why}")
