@@ -19,7 +19,7 @@ from kubevip._contract.snapshot import VipStatus
 from kubevip.cli import read_machine
 from kubevip.testing import make_host
 from kubevip_k8s import LEASES, NAMESPACES, NODES, SERVICES
-from kubevip_k8s.testing import FakeCluster
+from kubevip_k8s.testing import Fail, FakeCluster
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import DEVICE, open_network
 from kubevip_manager._config import ManagerConfig
@@ -107,9 +107,12 @@ async def test_balancer_follows_the_nodes_of_the_control_plane(cluster, tmp_path
         assert list(map(str, balancer.backends)) == ["192.168.0.11:6443", "192.168.0.12:6443"]
 
 
-async def test_labels_move_to_the_holder(cluster, tmp_path):
+@pytest.mark.parametrize("may_patch", [True, False])
+async def test_labels_move_to_the_holder(cluster, tmp_path, may_patch):
     """The holder before, n2, died. n3 has the label of another manifest."""
     provided = "service-provided.kube-vip.io/web.shop"
+    if not may_patch:
+        cluster.fail(Fail(status=403), when=lambda it: it.method == "PATCH")
     cluster.put(SERVICES, service())
     for name, labels in (("n1", {}), ("n2", {HAS_IP: API, provided: WEB}), ("n3", {HAS_IP: "192.168.9.9"})):
         cluster.put(NODES, node(name, "192.168.0.11", labels))
@@ -141,15 +144,16 @@ async def test_labels_move_to_the_holder(cluster, tmp_path):
     ],
 )
 def test_only_an_additional_address_is_a_suspect(found, suspects):
-    assert [str(it.address) for it in leftovers.find_suspects(found, [24])] == suspects
+    assert [str(it.address) for it in leftovers.find_suspects(found, [24]) if it.is_additional] == suspects
+
+
+async def in_this_thread(function, *arguments, **options):  # virtual time would run away from a thread
+    return function(*arguments)
 
 
 async def test_leftover_goes_when_kube_vip_stops_renewing(cluster, tmp_path, monkeypatch):
     """A user's Service asks for the node's own address. Another address belongs to no Service."""
     here = ["192.168.0.11/32", f"{API}/32", f"{WEB}/32", "192.168.0.99/32"]
-
-    async def in_this_thread(function, *arguments, **options):  # virtual time would run away from a thread
-        return function(*arguments)
 
     monkeypatch.setattr(leftovers.to_thread, "run_sync", in_this_thread)
     monkeypatch.setattr(leftovers, "remove_address", lambda suspect: here.remove(f"{suspect.address}/32"))
@@ -164,6 +168,32 @@ async def test_leftover_goes_when_kube_vip_stops_renewing(cluster, tmp_path, mon
         assert [ip_interface(it).ip for it in here] == list(map(ip_address, ["192.168.0.11", API, "192.168.0.99"]))
         await sleep(20)
         assert here == ["192.168.0.11/32", "192.168.0.99/32"]
+
+
+@pytest.mark.parametrize(
+    ("left", "device", "notes", "goes"),
+    [
+        (f"{WEB}/24", "eth1", {"vipHost": "n1"}, True),
+        (f"{WEB}/32", "eth1", {"vipHost": "n1"}, True),
+        (f"{WEB}/24", "eth1", {"vipHost": "n2"}, False),
+        (f"{WEB}/32", "eth1", {}, False),
+        (f"{WEB}/32", "vip-UID", {"loadbalancerIPs": "0.0.0.0"}, True),
+        (f"{WEB}/32", "lan", {"loadbalancerIPs": "0.0.0.0", "macvlanName": "lan"}, True),
+        (f"{WEB}/32", "vip-01234567", {"loadbalancerIPs": "0.0.0.0"}, False),
+    ],
+)
+async def test_only_address_of_a_device_goes_if_it_was_kube_vips(
+    cluster, tmp_path, monkeypatch, left, device, notes, goes
+):
+    removed = []
+    monkeypatch.setattr(leftovers.to_thread, "run_sync", in_this_thread)
+    monkeypatch.setattr(leftovers, "remove_address", removed.append)
+    cluster.put(NODES, node("n1", "192.168.9.11"))
+    cluster.put(SERVICES, service(annotations=notes) | {"status": {"loadBalancer": {"ingress": [{"ip": WEB}]}}})
+    found = machine(left, name=device.replace("UID", cluster.list(SERVICES)[-1]["metadata"]["uid"][:8]))
+    async with running(cluster, tmp_path, lambda: found, services={}, leftovers={"prefixes": [24]}):
+        await sleep(5)
+    assert bool(removed) == goes
 
 
 @pytest.mark.netns

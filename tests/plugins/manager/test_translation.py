@@ -51,7 +51,7 @@ def manager(monkeypatch, capsys):
 )
 def test_check_accepts_the_printed_configuration(manager, tmp_path, capsys, variables):
     status, printed, warnings = manager("--print", vip_interface="lo", **variables)
-    assert (status, warnings) == (0, "")
+    assert (status, bool(warnings)) == (0, "svc_enable" in variables)
     (tmp_path / "config.yaml").write_text(printed)
     os.environ.clear()
     assert main(["check", str(tmp_path / "config.yaml")]) == 0, capsys.readouterr()
@@ -59,10 +59,70 @@ def test_check_accepts_the_printed_configuration(manager, tmp_path, capsys, vari
 
 def test_static_pod_elects_by_kube_vips_lease_at_its_own_server():
     election = {"type": "k8s", "lease": "kube-system/plndr-cp-lock", "mayPatch": False, "kubeconfig": ADMIN_CONF}
-    election |= {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"}
+    election |= {"leaseDuration": "5s", "renewDeadline": "3s", "retryPeriod": "1s"}
     election |= {"server": "https://127.0.0.1:8443", "tlsServerName": "kubernetes"}
     found = written(**CONTROL_PLANE, port="8443")
     assert (found["elections"], found["groups"]) == ({"api": election}, {"api": {"election": "api"}})
+
+
+@pytest.mark.parametrize(
+    ("given", "timing"),
+    [
+        ({}, "5s 3s 1s"),
+        ({"vip_retryperiod": "2"}, "5s 3s 2s"),
+        ({"vip_leaseduration": "6"}, "6s 3s 1s"),
+        ({"vip_leaseduration": "30"}, "30s 10s 2s"),
+        ({"vip_renewdeadline": "8"}, "15s 8s 2s"),
+        ({"vip_retryperiod": "4"}, "15s 10s 4s"),
+    ],
+)
+def test_unset_timing_is_that_of_a_kube_vip_that_starts(given, timing):
+    for election in written(**CONTROL_PLANE | SERVICES | given)["elections"].values():
+        assert "{leaseDuration} {renewDeadline} {retryPeriod}".format(**election) == timing
+
+
+@pytest.mark.parametrize(
+    ("given", "lengths"),
+    [({"vip_cidr": "24"}, {"ipv4": 24}), ({"vip_subnet": "auto,64"}, {"ipv6": 64}), ({"vip_subnet": "32,128"}, None)],
+)
+def test_services_get_the_prefix(given, lengths):
+    assert written(**SERVICES | given)["sources"]["k8s"].get("prefixLengths") == lengths
+
+
+def test_services_share_all_but_the_ports_of_the_api():
+    sources = written(**CONTROL_PLANE | SERVICES, port="8443", lb_enable="true", lb_port="443")["sources"]
+    assert (list(sources), sources["k8s"]["share"]) == (
+        ["manager", "k8s"],
+        {"group": "api", "reservedPorts": [443, 8443]},
+    )
+
+
+def test_flags_and_variables_of_old_versions_count(manager):
+    flags = ("--print", "--promethuesHTTPServer", "127.0.0.1:9000", "--provider-config", "x")
+    found = yaml.safe_load(manager(*flags, **SERVICES | BGP, bgp_source_ip="192.0.2.9")[1])
+    assert found["observers"]["metrics"]["listen"] == "127.0.0.1:9000"
+    assert found["announcers"]["bgp"]["peers"][0]["source"] == "192.0.2.9"
+
+
+@pytest.mark.parametrize(
+    ("variables", "words", "others"),
+    [
+        (SERVICES, "policy Local, also while", "kube_vip_service_election"),
+        (SERVICES | {"svc_election": "true"}, "kube_vip_service_election", "policy Local, also while"),
+        (SERVICES | BGP, "active-endpoint", "svc_election"),
+    ],
+)
+def test_print_warns_of_the_differences_that_concern_a_pod(manager, variables, words, others):
+    warnings = manager("--print", **variables)[2]
+    assert (words in warnings, others in warnings) == (True, False)
+
+
+@pytest.mark.parametrize("address", ["_ADDRESS_", "${VIP}", "{{ vip }}", "<vip>"])
+def test_manifest_keeps_the_placeholder_of_an_installer(manager, address):
+    status, printed, warnings = manager("--manifest", "pod", "--arp", "--controlplane", "--address", address)
+    assert {"name": "address", "value": address} in yaml.safe_load(printed)["spec"]["containers"][0]["env"]
+    assert (status, "placeholders of address" in warnings) == (0, True)
+    assert manager("--manifest", "pod", "--arp", "--controlplane", "--address", "192.0.2.300")[0] == 78
 
 
 def test_control_plane_takes_the_leases_of_old_and_new_versions():
@@ -125,7 +185,7 @@ def test_manager_never_prints_a_password(manager, peers):
         ({"mirror_dest_interface": "eth1"}, "mirror_dest_interface: kubevip has no traffic mirroring"),
         ({"vip_arp": "yes"}, "vip_arp: expected true or false"),
         ({"vip_leaseduration": "5s"}, "vip_leaseduration: expected a whole number"),
-        ({"vip_leaseduration": "5"}, "got 5, 10 and 2"),
+        ({"vip_leaseduration": "3"}, "got 3, 3 and 1"),
         ({"bgp_enable": "true"}, "exactly one of"),
         ({"cp_enable": "false"}, "cp_enable, svc_enable or both"),
         ({"address": "0.0.0.0", "dhcp_mode": "dual"}, "dhcp_mode: kubevip has no DHCPv6"),

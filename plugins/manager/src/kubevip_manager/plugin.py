@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 def configure_manager(parser: argparse.ArgumentParser) -> None:
     """Add the options of `kubevip manager`."""
-    from kubevip_manager._command import configure
+    from kubevip_manager._command.main import configure
 
     configure(parser)
 
 
 def run_manager(args: argparse.Namespace, client: Client) -> int:
     """Run the daemon, or print."""
-    from kubevip_manager._command import run
+    from kubevip_manager._command.main import run
 
     return run(args)
 

@@ -6,6 +6,7 @@ import argparse
 import json
 import os
 import re
+import signal
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -15,15 +16,19 @@ import yaml
 
 from kubevip import Machine, __version__, save_file
 from kubevip.cli import needs_quotes, options_from, read_machine
-from kubevip.errors import NotPermittedError
+from kubevip.errors import ConfigError, NotPermittedError
+from kubevip_manager._command.memory import find_memory_limit, judge_memory_limit
 from kubevip_manager._translation import manifests
-from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, configuration, instance_of
+from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, Section, configuration, instance_of
+from kubevip_manager._translation.differences import find_differences
 from kubevip_manager._translation.names import OLD_VARIABLES, SETTINGS
 from kubevip_manager._translation.settings import BOOLEANS, Settings, add_flags, unknown_variables
 
 NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 #: Every container may write there, also one with a read-only root.
 MEMORY_FOLDER = Path("/dev/shm")
+#: Some installers ask for a manifest with `_ADDRESS_`, `${VIP}`, `{{ vip }}` or `<vip>` in it, and replace that later.
+_PLACEHOLDER = re.compile(r"^_\w+_$|\$[{(\w]|\{\{|<[\w -]+>")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -42,10 +47,10 @@ def run(args: argparse.Namespace) -> int:
     """Print a manifest or the configuration; else run the daemon in the place of this process.
 
     :raises ConfigError: a setting is wrong, or asks for a missing feature.
-    :raises NotPermittedError: there is no folder that can be written.
+    :raises NotPermittedError: the role lacks a right, or there is no folder that can be written.
     """
     for warning in unknown_variables(os.environ):
-        print(f"kubevip: warning: {warning}", file=sys.stderr)
+        _warn(warning)
     settings = Settings(vars(args), os.environ)
     if args.manifest is not None:
         print(_render(*_manifest(args, settings)), end="")
@@ -54,15 +59,37 @@ def run(args: argparse.Namespace) -> int:
     written = configuration(settings, pod)
     if args.print:
         print(_render(written, hides_passwords=True), end="")
+        for warning in find_differences(settings):
+            _warn(warning)
     else:
+        _check_pod(settings, written)
         _become_daemon(args, settings, instance_of(settings, pod), _render(written))
     return 0
+
+
+def _check_pod(settings: Settings, written: Section) -> None:
+    from kubevip_manager._command.rights import check_rights  # printing needs no client
+
+    if warning := judge_memory_limit(find_memory_limit(), has_services=settings.is_on("svc_enable")):
+        _warn(warning)
+    # The first process of a container never gets a signal that it has no handler for.
+    signal.signal(signal.SIGTERM, lambda number, frame: os._exit(0))
+    check_rights(written)
+
+
+def _warn(warning: str) -> None:
+    print(f"kubevip: warning: {warning}", file=sys.stderr)
 
 
 def _manifest(args: argparse.Namespace, settings: Settings) -> list[manifests.Json]:
     if args.manifest == "rbac":
         return manifests.rbac(settings)
-    configuration(settings, Pod(machine=Machine()))  # refuse wrong settings now, as the Pod would
+    try:
+        configuration(settings, Pod(machine=Machine()))  # refuse wrong settings now, as the Pod would
+    except ConfigError:
+        if not (unfilled := [name for name, text in settings.given.items() if _PLACEHOLDER.search(text)]):
+            raise
+        _warn(f"the settings are not checked; fill in the placeholders of {', '.join(unfilled)} in the manifest")
     image = args.image if re.search(r"[:@][^/]+$", args.image) else f"{args.image}:{__version__}"
     is_in_cluster = BOOLEANS[args.inCluster]
     if args.manifest == "pod":

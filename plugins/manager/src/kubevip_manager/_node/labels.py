@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group, move_on_after, sleep
 
-from kubevip_k8s import MERGE_PATCH, NODES, ApiError
+from kubevip_k8s import MERGE_PATCH, NODES, ApiError, Forbidden
+from kubevip_k8s.fields import inner
 from kubevip_manager._node.objects import HAS_IP, SERVICE_PROVIDED
 
 if TYPE_CHECKING:
@@ -102,9 +104,16 @@ class NodeLabels:
         return sorted((left | self._written).difference(held))
 
     async def _patch(self, node: str, labels: Mapping[str, str | None]) -> None:
-        if labels:
-            path, body = NODES.path(name=node), {"metadata": {"labels": labels}}
-            await self._api.request("PATCH", path, body=body, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS)
+        if not labels:
+            return
+        send = partial(self._api.request, path=NODES.path(name=node), timeout_seconds=REQUEST_SECONDS)
+        try:
+            await send("PATCH", body={"metadata": {"labels": labels}}, content_type=MERGE_PATCH)
+        except Forbidden:  # kube-vip's older roles grant only update
+            whole = await send("GET")
+            merged = {**inner(whole, "metadata", "labels"), **labels}
+            kept = {name: it for name, it in merged.items() if it is not None}
+            await send("PUT", body={**whole, "metadata": {**inner(whole, "metadata"), "labels": kept}})
 
 
 async def _wait_for_either(status: Latest[Snapshot], snapshot: Snapshot, changes: Latest[object], seen: object) -> None:

@@ -3,7 +3,8 @@
 An address goes only if all of this is true:
 
 1. It is the control plane's, or a Service of this manifest asks for it.
-2. It looks like kube-vip's: it has no end or kube-vip's prefix, and its device has another address.
+2. It looks like kube-vip's: it has no end or kube-vip's prefix, and its device has another address. The only address
+   of its device or subnet needs more: the device is the Service's own, or kube-vip named this node as the holder.
 3. The Node does not report it as its own. Without the Node, no address of a Service goes: any user may ask for one.
 4. No kube-vip on this node renews its Lease.
 """
@@ -11,6 +12,7 @@ An address goes only if all of this is true:
 from __future__ import annotations
 
 import logging
+import re
 import socket
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -21,7 +23,7 @@ from kubevip import in_background
 from kubevip_k8s import LEASES, NODES, SERVICES, ApiError, Forbidden, NotFound, as_mapping
 from kubevip_k8s.fields import key_of, text
 from kubevip_k8s.leases import lease_of_service, parse_lease_name
-from kubevip_manager._node.objects import node_addresses, read_service
+from kubevip_manager._node.objects import DHCP_DEVICE, node_addresses, read_service
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -39,11 +41,12 @@ _PARKING = "kube-ipvs0"
 
 
 class Suspect(NamedTuple):
-    """An address on a device that may be kube-vip's."""
+    """An address on a device that may be kube-vip's. One that `is_additional` stands beside the device's own."""
 
     address: IPAddress
     prefix_length: int
     device: str
+    is_additional: bool = True
 
 
 def find_suspects(machine: Machine, prefixes: Collection[int], *, on_loopback: bool = False) -> Iterator[Suspect]:
@@ -57,13 +60,15 @@ def find_suspects(machine: Machine, prefixes: Collection[int], *, on_loopback: b
                 is_additional = any(it is not own and it.version <= own.version for it in lasting)
             else:
                 others = lasting[:position] if own.version == 4 else lasting[position + 1 :]  # IPv6: the newest first
-                is_additional = own.network.prefixlen in prefixes and any(own.ip in it.network for it in others)
-            if is_additional and not own.is_loopback:
-                yield Suspect(own.ip, own.network.prefixlen, device.name)
+                is_additional = any(own.ip in it.network for it in others)
+            if own.network.prefixlen in (*prefixes, own.max_prefixlen) and not own.is_loopback:
+                yield Suspect(own.ip, own.network.prefixlen, device.name, is_additional)
 
 
 def remove_address(suspect: Suspect) -> None:
-    """Take an address off its device. pyroute2 runs an event loop of its own, so call this in a thread.
+    """Take an address off its device, or remove the device that kube-vip made for it.
+
+    pyroute2 runs an event loop of its own, so call this in a thread.
 
     :raises OSError: the kernel refuses.
     """
@@ -73,7 +78,12 @@ def remove_address(suspect: Suspect) -> None:
     index = socket.if_nametoindex(suspect.device)
     try:
         with open_netlink(groups=0) as netlink:
-            netlink.addr("del", index=index, address=str(suspect.address), prefixlen=suspect.prefix_length)
+            (link,) = netlink.link("get", index=index)
+            is_macvlan = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND") == "macvlan"
+            if is_macvlan and re.fullmatch(DHCP_DEVICE + "[0-9a-f]{8}", suspect.device):
+                netlink.link("del", index=index)
+            else:
+                netlink.addr("del", index=index, address=str(suspect.address), prefixlen=suspect.prefix_length)
     except NetlinkError as error:
         raise OSError(*error.args) from error
 
@@ -93,6 +103,7 @@ class LeftoverRemover:
         addresses: Latest[Mapping[str, IPAddress]],
     ) -> None:
         self._api, self._config, self._leftovers, self._host, self._addresses = api, config, leftovers, host, addresses
+        self._names = (host.node_name, socket.gethostname().lower())  # kube-vip has one of them
         self._limiter = CapacityLimiter(1)
         self._cleared: set[Suspect] = set()
 
@@ -114,40 +125,47 @@ class LeftoverRemover:
 
     async def _judge(self, suspects: set[Suspect]) -> None:
         config = self._config
-        leases: dict[IPAddress, set[LeaseName]] = {}
+        leases: dict[Suspect, set[LeaseName]] = {}
         own: Collection[IPAddress] = ()
         is_known = True
         try:
             node = await self._get(NODES.path(name=self._host.node_name))
             own = node_addresses(node, "InternalIP", "ExternalIP")
             if config.services is not None and self._leftovers.of_services:
-                leases = await self._leases_of_services(config.services, {it.address for it in suspects})
+                leases = await self._leases_of_services(config.services, suspects)
         except ApiError as error:
             log.debug("cannot tell yet whether a Service left an address here: %s", error)
             is_known = isinstance(error, Forbidden)  # asking again would not help
-        leases |= {it: set(map(parse_lease_name, config.leases)) for it in self._addresses.value.values()}
-        left = [it for it in suspects if it.address in leases and it.address not in own]
+        of_control_plane = (it for it in suspects if it.is_additional and it.address in self._addresses.value.values())
+        for suspect in of_control_plane:
+            leases.setdefault(suspect, set()).update(map(parse_lease_name, config.leases))
+        left = [it for it in suspects if it in leases and it.address not in own]
         if is_known:
             self._cleared |= suspects.difference(left)
-        renewed = await self._renewed_here({lease for it in left for lease in leases[it.address]})
+        renewed = await self._renewed_here({lease for it in left for lease in leases[it]})
         for suspect in left:
-            if leases[suspect.address].isdisjoint(renewed):
+            if leases[suspect].isdisjoint(renewed):
                 await self._remove(suspect)
 
-    async def _leases_of_services(
-        self, chosen: Services, among: Collection[IPAddress]
-    ) -> dict[IPAddress, set[LeaseName]]:
-        """Return the Leases of those addresses that Services ask for."""
-        leases: dict[IPAddress, set[LeaseName]] = {}
+    async def _leases_of_services(self, chosen: Services, among: Collection[Suspect]) -> dict[Suspect, set[LeaseName]]:
+        """Return the Leases of those suspects that are addresses of Services."""
+        leases: dict[Suspect, set[LeaseName]] = {}
+        by_address: dict[IPAddress, list[Suspect]] = {}
+        for each in among:
+            by_address.setdefault(each.address, []).append(each)
 
         def add(item: object) -> None:
             service = read_service(as_mapping(item), chosen)
-            for address in filter(among.__contains__, service.addresses):
+            for suspect in (it for address in service.addresses for it in by_address.get(address, ())):
+                if not (
+                    suspect.is_additional or suspect.device == service.dhcp_device or service.holder in self._names
+                ):
+                    continue
                 try:
                     own = lease_of_service(*key_of(item), service.lease_name)
                 except ValueError:
                     own = lease_of_service(*key_of(item), "")
-                leases.setdefault(address, set()).add(parse_lease_name(chosen.lease) if chosen.lease else own)
+                leases.setdefault(suspect, set()).add(parse_lease_name(chosen.lease) if chosen.lease else own)
 
         path = SERVICES.path(next(iter(chosen.namespaces), None))
         await self._api.request("GET", path, timeout_seconds=LIST_SECONDS, each=add)
@@ -168,8 +186,8 @@ class LeftoverRemover:
             return None
         except ApiError:
             return ""  # kube-vip takes the same way to the API, so it renews nothing either
-        names = (self._host.node_name, socket.gethostname().lower())
-        return text(found, "spec", "renewTime") if text(found, "spec", "holderIdentity").lower() in names else None
+        is_here = text(found, "spec", "holderIdentity").lower() in self._names
+        return text(found, "spec", "renewTime") if is_here else None
 
     async def _get(self, path: str) -> JsonObject:
         return await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)

@@ -19,14 +19,22 @@ if TYPE_CHECKING:
 
 #: kube-vip's labels: of the control plane's address, and the prefix of those of Services.
 HAS_IP, SERVICE_PROVIDED = "kube-vip.io/has-ip", "service-provided.kube-vip.io/"
+#: kube-vip makes a device for each Service with a lease. Its name is this, and the beginning of the Service's UID.
+DHCP_DEVICE = "vip-"
 
 
 @frozen(kw_only=True)
 class Service:
-    """The addresses that a Service asks this manifest for, and its annotation kube-vip.io/leaseName."""
+    """The addresses that a Service asks this manifest for, and its annotation kube-vip.io/leaseName.
+
+    `holder` is the node that kube-vip named when it wrote them into the status. `dhcp_device` is the device on which
+    kube-vip keeps an address that it has leased.
+    """
 
     addresses: tuple[IPAddress, ...] = ()
     lease_name: str = ""
+    holder: str = ""
+    dhcp_device: str = ""
 
 
 @frozen(kw_only=True)
@@ -46,9 +54,22 @@ def read_service(value: JsonObject, chosen: Services) -> Service:
     if text(value, "spec", "type") != "LoadBalancer" or not is_of_class or is_ignored:
         return Service()
     asked = text(annotations, "kube-vip.io/loadbalancerIPs") or text(value, "spec", "loadBalancerIP")
+    addresses = _addresses(asked.split(","))
+    shown = _addresses(text(it, "ip") for it in objects(value, "status", "loadBalancer", "ingress"))
+    device = text(annotations, "kube-vip.io/macvlanName") or DHCP_DEVICE + text(value, "metadata", "uid")[:8]
     return Service(
-        addresses=_addresses(asked.split(",")), lease_name=text(annotations, "kube-vip.io/leaseName").strip()
+        addresses=(*(it for it in addresses if not it.is_unspecified), *_leased(addresses, shown, annotations)),
+        lease_name=text(annotations, "kube-vip.io/leaseName").strip(),
+        holder=text(annotations, "kube-vip.io/vipHost").lower() if shown else "",
+        dhcp_device=device if any(it.is_unspecified for it in addresses) else "",
     )
+
+
+def _leased(asked: Iterable[IPAddress], shown: Iterable[IPAddress], annotations: JsonObject) -> Iterable[IPAddress]:
+    """Return the addresses that a DHCP server gave for 0.0.0.0: the status has them, and kube-vip's annotation."""
+    versions = {it.version for it in asked if it.is_unspecified}
+    known = (*shown, *_addresses(text(annotations, "kube-vip.io/requestedIP").split(",")))
+    return dict.fromkeys(it for it in known if it.version in versions)
 
 
 def read_node(value: JsonObject) -> Node:

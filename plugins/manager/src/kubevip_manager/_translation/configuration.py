@@ -17,7 +17,7 @@ from attrs import frozen
 
 from kubevip_k8s.options import parse_lease_name
 from kubevip_manager._config import HOST_NAME
-from kubevip_manager._translation.names import SETTINGS
+from kubevip_manager._translation.names import LONG_TIMING, SETTINGS
 from kubevip_manager._translation.routing import bgp_section, route_section
 
 if TYPE_CHECKING:
@@ -105,10 +105,13 @@ class _Writer:
             self._own["nodeLabels"] = True
         if self._attaches_services or settings.is_on("cp_enable"):
             prefixes = [it for it in map(self._prefix, (4, 6)) if it is not None]
-            leftovers = {"retryPeriod": f"{settings.number('vip_retryperiod')}s", "prefixes": prefixes}
+            # The kube-vip that ran here may be one with the longer defaults.
+            period = settings.given.get("vip_retryperiod", LONG_TIMING["vip_retryperiod"])
+            leftovers = {"retryPeriod": f"{period}s", "prefixes": prefixes}
             routed = {"ofServices": self._attaches_services, "onLoopback": True}
             self._own["leftovers"] = leftovers if self._mode == "arp" else {**leftovers, **routed}
-        self._file["sources"]["manager"] = self._own
+        # The first source wins an address, and a Service may ask for the control plane's.
+        self._file["sources"] = {"manager": self._own, **self._file["sources"]}
         return self._file
 
     def _find_access(self) -> Section:
@@ -159,7 +162,7 @@ class _Writer:
             raise settings.error(name, "name the address of the control plane, or switch cp_enable off")
         is_name = len(texts) == 1 and re.fullmatch(HOST_NAME, texts[0]) is not None
         if texts == ["0.0.0.0"] or (is_name and settings.is_on("vip_ddns")):
-            self._add_leased(texts[0] if is_name else "kube-vip", placed)
+            self._add_leased(texts[0] if is_name else "", placed)
             return
         if is_name:
             if (mode := settings.text("dns_mode").lower()) not in ("first", "ipv4", "ipv6", "dual"):
@@ -176,11 +179,12 @@ class _Writer:
             vips.append(vip)
 
     def _add_leased(self, host_name: str, placed: Section) -> None:
-        """Add the control plane's address as one that a DHCP server chooses."""
+        """Add the control plane's address as one that a DHCP server chooses; `host_name` may be ""."""
         name = "dhcp_mode" if self._settings.text("dhcp_mode") else "dns_mode"
         if self._settings.text(name).lower() in ("ipv6", "dual"):
             raise self._settings.error(name, "kubevip has no DHCPv6; name a fixed address")
-        self._file["sources"]["dhcp"] = {"addresses": [{"name": API, "hostName": host_name, "group": API, **placed}]}
+        named = {"hostName": host_name, "identifyByName": True} if host_name else {"hostName": "kube-vip"}
+        self._file["sources"]["dhcp"] = {"addresses": [{"name": API, **named, "group": API, **placed}]}
 
     def _prefix(self, version: int) -> int | None:
         """Return the length of the prefix that kube-vip gives addresses of a family; None: they stand alone."""
@@ -253,7 +257,7 @@ class _Writer:
                 self._file["elections"][SERVICES] = self._lease_election(lease=lease)
         self._own["services"] = chosen | own
         interface = settings.text("vip_servicesinterface") or settings.text("vip_interface")
-        self._file["sources"]["k8s"] = {
+        source = self._file["sources"]["k8s"] = {
             **self._access,
             **chosen,
             # The name marks the statuses that these Pods write, so those of another manifest have another one.
@@ -262,7 +266,7 @@ class _Writer:
             "leasePerService": settings.is_on("svc_election"),
             "interface": self._device(interface, is_on_all_nodes=is_on_all_nodes),
             "announce": ["address", self._mode] if self._attaches_services else [self._mode],
-            "endpoints": "endpoints" if settings.is_on("enable_endpoints") else "slices",
+            "endpoints": "endpoints" if settings.is_on("enable_endpoints") else "auto",
             "writeStatus": not settings.is_on("disable_service_updates"),
             "mayPatch": False,
             "events": False,
@@ -270,7 +274,17 @@ class _Writer:
             "clusterNetworks": [*self._networks("egress_podcidr"), *self._networks("egress_servicecidr")],
             "onlyServicePorts": settings.is_on("enable_service_security"),
         }
-        if self._mode == "arp":  # for Services that ask for 0.0.0.0
+        if "lease" in own:
+            source["followLocalPods"] = False
+        if self._mode != "route" and self._file["elections"][election]["type"] == "k8s":
+            source["writeHolder"] = True
+        if settings.is_on("cp_enable"):
+            ports = {self._port("port"), self._port("lb_port" if settings.is_on("lb_enable") else "port")}
+            source["share"] = {"group": API, "reservedPorts": sorted(ports)}
+        if self._mode == "arp":
+            if lengths := {f"ipv{version}": bits for version in (4, 6) if (bits := self._prefix(version))}:
+                source["prefixLengths"] = lengths
+            # for Services that ask for 0.0.0.0
             self._file.setdefault("groups", {})["dhcp"] = {"election": election}
             agent = {"group": "dhcp", "interface": interface or "auto", "trustAnnotations": True}
             self._file["agents"] = {"dhcp": {**agent, **chosen, **self._access}}
@@ -313,12 +327,7 @@ class _Writer:
             raise self._settings.error(name, str(error)) from None
 
     def _lease_election(self, **keys: object) -> Section:
-        duration, deadline, period = map(
-            self._settings.number, ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")
-        )
-        if not duration > deadline > 1.2 * period > 0:  # client-go's rule
-            rule = "expected more than vip_renewdeadline, and that more than 1.2 times vip_retryperiod"
-            raise self._settings.error("vip_leaseduration", f"{rule}; got {duration}, {deadline} and {period}")
+        duration, deadline, period = self._settings.lease_timing()
         timing = {"leaseDuration": f"{duration}s", "renewDeadline": f"{deadline}s", "retryPeriod": f"{period}s"}
         return {"type": "k8s", **keys, **timing, "mayPatch": False, **self._access}
 

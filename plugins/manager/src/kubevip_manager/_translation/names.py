@@ -39,9 +39,9 @@ USED = {
     "vip_leaderelection": Setting("--leaderElection", False),
     "leader_election_type": Setting("--leaderElectionType", "kubernetes"),
     "vip_leasename": Setting("--leaseName", "plndr-cp-lock"),
-    "vip_leaseduration": Setting("--leaseDuration", 15),
-    "vip_renewdeadline": Setting("--leaseRenewDuration", 10),
-    "vip_retryperiod": Setting("--leaseRetry", 2),
+    "vip_leaseduration": Setting("--leaseDuration", 5),
+    "vip_renewdeadline": Setting("--leaseRenewDuration", 3),
+    "vip_retryperiod": Setting("--leaseRetry", 1),
     "svc_enable": Setting("--services", False),
     "svc_election": Setting("--servicesElection", False),
     "svc_leasename": Setting("--servicesLeaseName", "plndr-svcs-lock"),
@@ -126,11 +126,13 @@ WITHOUT_EFFECT = {
     "etcd_cert": Setting("--etcdCert", ""),
     "etcd_key": Setting("--etcdKey", ""),
     "etcd_endpoints": Setting("--etcdEndpoints", ""),
+    "vip_packetproject": Setting("--metalProject", ""),
+    "vip_packetprojectid": Setting("--metalProjectID", ""),
+    "provider_config": Setting("--provider-config", ""),
     **dict.fromkeys(
         (
             *("vip_singlenode", "vip_startleader", "vip_addpeerstolb", "vip_leaseannotations", "vip_skipdad"),
             *("egress_clean", "egress_enableinternalsnat", "iptables_backend", "backend_health_check_interval"),
-            *("vip_packetproject", "vip_packetprojectid", "provider_config"),
         ),
         Setting("", ""),
     ),
@@ -140,4 +142,9 @@ SETTINGS = {**USED, **{name: it[0] for name, it in MISSING.items()}, **WITHOUT_E
 
 #: Other spellings of variables, and of flags.
 OLD_VARIABLES = {"enableUPNP": "enable_upnp", "INSTANCE_NAME": "instance_name", "EGRESS_CLEAN": "egress_clean"}
+OLD_VARIABLES |= {"bgp_source_if": "bgp_sourceif", "bgp_source_ip": "bgp_sourceip"}
 SHORT_FLAGS = {"cp_namespace": ("-n",), "vip_configmap": ("-c",), "vip_packet": ("--packet",)}
+SHORT_FLAGS |= {"prometheus_server": ("--promethuesHTTPServer",)}
+
+#: The timing of Leases from kube-vip 1.1 on. `USED` has that of the versions before.
+LONG_TIMING = {"vip_leaseduration": 15, "vip_renewdeadline": 10, "vip_retryperiod": 2}

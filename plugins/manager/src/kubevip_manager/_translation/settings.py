@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Place, Problem
 from kubevip.errors import ConfigError
-from kubevip_manager._translation.names import MISSING, OLD_VARIABLES, SETTINGS, SHORT_FLAGS
+from kubevip_manager._translation.names import LONG_TIMING, MISSING, OLD_VARIABLES, SETTINGS, SHORT_FLAGS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -88,6 +88,23 @@ class Settings:
     def number(self, name: str) -> int:
         """Return the value of a setting that is a number."""
         return int(self.text(name))
+
+    def lease_timing(self) -> tuple[int, int, int]:
+        """Return the duration of a Lease, the deadline of its renewal, and the period of retries, in seconds.
+
+        kube-vip has had two sets of defaults. The shorter one is safe beside both: a Lease says how long its holder
+        wants others to wait, and the electors that ignore this are those with the shorter defaults. Under a duration
+        that is set, a short deadline speeds up nothing, so the longer defaults come first there.
+
+        :raises ConfigError: the values that are set fit neither.
+        """
+        short = [self.number(name) for name in LONG_TIMING]
+        long = [self.number(name) if name in self.given else it for name, it in LONG_TIMING.items()]
+        for duration, deadline, period in (long, short) if "vip_leaseduration" in self.given else (short, long):
+            if duration > deadline > 1.2 * period > 0:  # client-go's rule
+                return duration, deadline, period
+        rule = "expected more than vip_renewdeadline, and that more than 1.2 times vip_retryperiod"
+        raise self.error("vip_leaseduration", f"{rule}; got {short[0]}, {short[1]} and {short[2]}")
 
     def listed(self, name: str) -> list[str]:
         """Return the items of a setting that is a list with commas."""

@@ -1,0 +1,35 @@
+"""Compares the container's memory limit with the daemon's need: kube-vip's manifests were written for less."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+MIB = 1 << 20
+#: Limits that leave room for the start and for a few hundred Services, in MiB; docs/performance.md has the figures.
+ENOUGH_MIB, ENOUGH_WITH_SERVICES_MIB = 80, 96
+
+
+def find_memory_limit(root: Path = Path("/sys/fs/cgroup"), own: Path = Path("/proc/self/cgroup")) -> int | None:
+    """Return the lowest memory limit of this process's cgroup and of those above it, in bytes; None: it has none."""
+    limits: list[int] = []
+    with suppress(OSError):
+        for line in own.read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if controllers in ("", "memory"):  # version 2, version 1
+                name, group = "memory.limit_in_bytes" if controllers else "memory.max", Path(path.lstrip("/"))
+                for folder in (group, *group.parents):  # a container may see its own cgroup at the top
+                    with suppress(OSError, ValueError):  # "max"
+                        limits.append(int((root / controllers / folder / name).read_text()))
+    return min(limits, default=None)
+
+
+def judge_memory_limit(limit_bytes: int | None, *, has_services: bool) -> str:
+    """Return a warning about a limit that is too low; "" for any other."""
+    enough = ENOUGH_WITH_SERVICES_MIB if has_services else ENOUGH_MIB
+    if limit_bytes is None or limit_bytes >= enough * MIB:
+        return ""
+    return (
+        f"the memory limit of {limit_bytes // MIB}Mi is tight for kubevip, and the kernel may kill the Pod; "
+        f"raise resources.limits.memory to {enough}Mi"
+    )

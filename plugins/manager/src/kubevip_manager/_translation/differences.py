@@ -1,0 +1,29 @@
+"""Names what kubevip does not do as kube-vip does, for the settings that it concerns.
+
+Each is a row of "Differences" in docs/from-kube-vip.md.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_manager._translation.settings import Settings
+
+
+def find_differences(settings: Settings) -> Iterator[str]:
+    """Yield a warning for each difference that a Pod with these settings may meet."""
+    if not settings.is_on("svc_enable"):
+        return
+    yield "a Service's address stays while the Service has no endpoints, unless it follows the Pods of the policy Local"
+    yield "a host name, or an address that is only in a Service's status, is not served; ask for the address"
+    yield "a new Service gets one address of each family, and needs a sharing key to share it across namespaces"
+    yield "kubevip does not write kube-vip.io/active-endpoint, and makes no device for kube-vip.io/serviceVLAN"
+    if settings.is_on("svc_election"):
+        yield f"the address of a new Service comes after {settings.lease_timing()[0]} s, the duration of its new Lease"
+        if settings.text("prometheus_server"):
+            yield "the metrics kube_vip_service_election_* do not exist; use kube_vip_is_leader"
+    elif settings.is_on("vip_arp") or (settings.is_on("vip_routingtable") and settings.is_on("vip_leaderelection")):
+        yield "without svc_election the leader holds addresses of the policy Local, also while it lacks their Pods"
