@@ -1,6 +1,6 @@
-# The image of kubevip, for `kubevip manifest`. `make image` builds it as kubevip:0.1.0
+# The image of kubevip, for `kubevip manifest`. `make image` builds it as kubevip:VERSION
 # For all platforms, with qemu-user-static:
-#   podman build --platform linux/amd64,linux/arm64,linux/arm/v7 --manifest kubevip:0.1.0 .
+#   podman build --platform linux/amd64,linux/arm64,linux/arm/v7 --manifest kubevip:VERSION .
 #
 # Runs as root: Kubernetes gives a container's capabilities to root alone. It needs no others than NET_ADMIN, NET_RAW and
 # NET_BIND_SERVICE, and a root file system that cannot be written; what it keeps is in /var/lib/kubevip.
@@ -17,7 +17,8 @@ COPY core core
 COPY libs libs
 COPY plugins plugins
 COPY tools tools
-RUN for part in core libs/*/ plugins/*/ .; do (cd "$part" && /opt/builder/bin/hatchling build --target wheel --directory /opt/dist) || exit; done
+ARG KUBEVIP_COMMIT
+RUN /opt/builder/bin/python tools/distributions.py /opt/dist wheel
 # The versions that were tested; and these very wheels, whatever an index has under their names.
 RUN { cat constraints.txt; for wheel in /opt/dist/*.whl; do echo "$(basename "$wheel" | cut -d- -f1) @ file://$wheel"; done; } > /opt/dist/constraints.txt
 

@@ -1,8 +1,8 @@
 """Builds the distribution `kubevip`: a command, and extras that name the distributions with the code.
 
 In a checkout those lie beside it. A wheel that is built there therefore asks for their folders, and no package index
-needs to know them: `pip install 'kubevip[raft] @ git+URL'` gets all of the same commit. An sdist has no such
-folders; a wheel that is built from it, as by `make wheels`, asks for the same version.
+needs to know them: `pip install 'kubevip[raft] @ git+URL'` gets all of the same commit. The distributions of
+`make wheels` ask for versions instead; see distributions.py.
 
 `pip install --editable .` makes the source of the whole checkout importable, with every plugin and what it needs.
 
@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from zipfile import ZIP_DEFLATED, ZipFile
 
+import project as this_project
 from hatchling import build
 from hatchling.build import (
     build_sdist,
@@ -42,12 +43,11 @@ __all__ = [
 
 ROOT = Path(__file__).parents[1]
 PARTS: dict[str, tuple[Path, dict[str, Any]]] = {
-    project["name"]: (file.parent, project)
-    for pattern in ("core", "libs/*", "plugins/*")
-    for file in sorted(ROOT.glob(f"{pattern}/pyproject.toml"))
-    for project in [tomllib.loads(file.read_text())["project"]]
+    project["name"]: (folder, project | {"version": this_project.version_of(folder)})
+    for folder in this_project.PARTS
+    for project in [tomllib.loads((folder / "pyproject.toml").read_text())["project"]]
 }
-"""Folder and table `project` of each distribution beside this one; empty in an sdist."""
+"""Folder and table `project` of each distribution beside this one."""
 
 SITE = "kubevip_checkout"
 """The folder, below site-packages, that tells pip and Python of the distributions of an editable checkout."""
@@ -56,11 +56,10 @@ OWN = re.compile(r"^Requires-Dist: (kubevip-[\w-]+)(\[[^]]+\])?[^;\n]*(;.*)?\n",
 
 
 def build_wheel(directory: str, settings: dict[str, Any] | None = None, metadata: str | None = None) -> str:
-    """Build a wheel that asks for the folders of this checkout, if it is one."""
+    """Build a wheel that asks for the folders of this checkout."""
     name = build.build_wheel(directory, settings, metadata)
-    if PARTS:
-        _rewrite(Path(directory, name), lambda text: OWN.sub(_at_its_folder, text), {})
-        _keep_out_of_the_cache()
+    _rewrite(Path(directory, name), lambda text: OWN.sub(_at_its_folder, text), {})
+    _keep_out_of_the_cache()
     return name
 
 

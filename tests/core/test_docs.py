@@ -18,7 +18,7 @@ from kubevip.testing import undocumented_fields
 ROOT = Path(__file__).parents[2]
 
 #: Names that are not classes or functions of ours: type aliases, new types, markers.
-PLAIN = {"IPAddress", "Leadership", "Port", "Duration", "__version__", "hookimpl"}
+PLAIN = {"IPAddress", "Leadership", "Port", "Duration", "__version__", "IMAGE_REGISTRY", "hookimpl"}
 
 
 def public(module: Any) -> dict[str, object]:

@@ -45,7 +45,8 @@ def install(folder: Path, version: str) -> None:
     """Have every package of kubevip in a folder, as pip would put it there."""
     for source in (part / "src" for part in PARTS):
         shutil.copytree(source, folder, dirs_exist_ok=True)
-    (folder / "kubevip" / "_version.py").write_text(f'"""The version."""\n\n__version__ = "{version}"\n')
+    with (folder / "kubevip" / "_version.py").open("a") as module:
+        module.write(f'__version__ = "{version}"\n')
 
 
 def use(current: Path, folder: Path) -> None:

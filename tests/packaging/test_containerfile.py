@@ -61,10 +61,6 @@ def test_image_contains_only_the_installed_environment() -> None:
     assert "/opt/kubevip/bin:" in told["ENV"]
 
 
-def test_containerfile_and_manifests_use_one_tag() -> None:
-    assert f"kubevip:{__version__} " in (ROOT / "Containerfile").read_text().splitlines()[0] + " "
-
-
 def test_image_has_every_extra_but_the_lab() -> None:
     (everything,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["all"]
     assert f"'{everything.replace(',lab', '')}'" in (ROOT / "Containerfile").read_text()
@@ -82,13 +78,18 @@ def test_make_image_uses_the_builder_that_answers(builder: str, export: str, tmp
     for name in ("docker", "podman", "buildah"):
         (tmp_path / name).write_text(f'#!/bin/sh\n[ {name} = {builder} ] && echo "$*" >>{tmp_path}/asked\n')
         (tmp_path / name).chmod(0o755)
-    (tmp_path / "tools").mkdir()
-    for file in ("tools/image", "pyproject.toml"):
+    for file in ("tools/image", "tools/project.py", "core/src/kubevip/_version.py"):
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / file, tmp_path / file)
-    subprocess.run([tmp_path / "tools/image", ""], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=True, timeout=30)
+    variables = {"PATH": f"{tmp_path}:{Path(sys.executable).parent}:/usr/bin:/bin", "KUBEVIP_COMMIT": "0123abcd"}
+    subprocess.run([tmp_path / "tools/image", ""], env=variables, check=True, timeout=60)
     name = f"docker.io/library/kubevip:{__version__}"  # containerd's full form of the name in the manifests
     asked = (tmp_path / "asked").read_text().splitlines()
-    assert asked == ["info", f"build --file Containerfile --tag {name} .", export.format(name=name)]
+    labels = (
+        f"--label org.opencontainers.image.version={__version__} --label org.opencontainers.image.revision=0123abcd"
+    )
+    build = f"build --file Containerfile --tag {name} --build-arg KUBEVIP_COMMIT=0123abcd {labels} ."
+    assert asked == ["info", build, export.format(name=name)]
 
 
 def test_ignore_file_lets_through_all_that_is_copied() -> None:

@@ -15,15 +15,12 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from tests.checkout import PARTS
 
-import kubevip
-
 ROOT = Path(__file__).parents[2]
 FOLDERS = (ROOT, *PARTS)
 PYPROJECTS: dict[Path, dict[str, Any]] = {
     folder: tomllib.loads((folder / "pyproject.toml").read_text()) for folder in FOLDERS
 }
 NAMES = {canonicalize_name(pyproject["project"]["name"]): folder for folder, pyproject in PYPROJECTS.items()}
-VERSION = PYPROJECTS[ROOT]["project"]["version"]
 
 parts = pytest.mark.parametrize("folder", FOLDERS[1:], ids=lambda folder: str(folder.relative_to(ROOT)))
 
@@ -58,10 +55,11 @@ def tracked(*patterns: str) -> list[Path]:
     return [ROOT / line for line in listed.stdout.splitlines()]
 
 
-def test_all_distributions_have_one_version() -> None:
-    versions = {folder.name: pyproject["project"]["version"] for folder, pyproject in PYPROJECTS.items()}
-    assert versions == dict.fromkeys(versions, VERSION)
-    assert kubevip.__version__ == VERSION
+def test_one_file_holds_the_version_of_all_distributions() -> None:
+    for folder, pyproject in PYPROJECTS.items():
+        assert pyproject["project"]["dynamic"] == ["version"]
+        assert (folder / pyproject["tool"]["hatch"]["version"]["path"]).samefile(ROOT / "core/src/kubevip/_version.py")
+        assert not re.search(r'"kubevip[][\w,-]*[<=>~]', (folder / "pyproject.toml").read_text()), "builds pin these"
 
 
 def test_all_distributions_want_the_same_python_and_licence() -> None:
@@ -93,14 +91,6 @@ def _wheel_packages(folder: Path) -> list[str]:
     return packages
 
 
-def test_root_pins_the_other_distributions_exactly() -> None:
-    project = PYPROJECTS[ROOT]["project"]
-    texts = [*project["dependencies"], *(text for extra in project["optional-dependencies"].values() for text in extra)]
-    texts = [text for text in texts if Requirement(text).name != "kubevip"]  # an extra may name other extras
-    assert {str(Requirement(text).specifier) for text in texts} == {f"=={VERSION}"}
-    assert {canonicalize_name(Requirement(text).name) for text in texts} <= set(NAMES)
-
-
 def test_extra_all_contains_every_extra() -> None:
     """But for Envoy, which is large and does not exist for every machine, and for `listen`, which brings the GPL."""
     extras = PYPROJECTS[ROOT]["project"]["optional-dependencies"]
@@ -120,13 +110,6 @@ def test_root_reaches_every_distribution() -> None:
     for name in tuple(reached):
         reached |= {canonicalize_name(wanted.name) for wanted in dependencies(NAMES[name])} & set(NAMES)
     assert reached == set(NAMES) - {"kubevip"}
-
-
-@parts
-def test_plugins_accept_the_core_of_their_minor_version_only(folder: Path) -> None:
-    major, minor = map(int, VERSION.split(".")[:2])
-    own = [wanted for wanted in dependencies(folder) if canonicalize_name(wanted.name) in NAMES]
-    assert all(str(wanted.specifier) == f"<{major}.{minor + 1},>={major}.{minor}" for wanted in own)
 
 
 def test_workspace_lists_every_member() -> None:

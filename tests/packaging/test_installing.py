@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from kubevip import __version__
+from kubevip._version import LIBRARY_VERSION
 
 from .conftest import ROOT, run
 
@@ -136,14 +136,14 @@ def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_
 @pytest.mark.netns
 def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
     """The commands of docs/bare-metal.md, beside an index that has a later build of one of kubevip's names."""
-    commands = re.findall(r"^[$#] (tar .*|dist/install /opt/kubevip/0.1.0 .*)$", GUIDE.read_text(), re.MULTILINE)
+    commands = re.findall(r"^[$#] (tar .*|dist/install /opt/kubevip/0.2.0 .*)$", GUIDE.read_text(), re.MULTILINE)
     assert len(commands) == 3
     builder, machine, index = (tmp_path / name for name in ("builder", "a machine", "index"))
     shutil.copytree(dist, builder / "dist")
     shutil.copytree(ROOT / "examples", builder / "examples", symlinks=True)
     (builder / "plugins").symlink_to(ROOT / "plugins")
     index.mkdir()
-    (index / f"kubevip_core-{__version__}-9-py3-none-any.whl").write_text("a stranger's")
+    (index / f"kubevip_core-{LIBRARY_VERSION}-9-py3-none-any.whl").write_text("a stranger's")
     run("sh", "-ec", commands[0], cwd=builder)
     machine.mkdir()
     shutil.move(builder / "kubevip.tar", machine)
@@ -151,7 +151,7 @@ def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
     run("sh", "-ec", "\n".join(commands[1:]).replace("/opt", str(tmp_path)), cwd=machine, env=variables)
     assert "[Service]" in (machine / "examples" / "kubevip.service").read_text()
-    kubevip = tmp_path / "kubevip" / "0.1.0" / "bin" / "kubevip"
+    kubevip = tmp_path / "kubevip" / "0.2.0" / "bin" / "kubevip"
     assert serve(kubevip, tmp_path) == "served"
     hint = run(kubevip.with_name("python"), "-c", "import kubevip.errors as e; print(e.how_to_install('web'))").stdout
     assert hint == f"'{machine}/dist/install' '{kubevip.parents[1]}' web\n"

@@ -15,7 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from tests.checkout import PARTS
+from packaging.requirements import Requirement
+from tests.checkout import CORE, LIBRARIES, PARTS
+
+from kubevip import __version__ as VERSION  # noqa: N812
+from kubevip._version import LIBRARY_VERSION
 
 from .conftest import run
 
@@ -30,7 +34,7 @@ PROJECTS: dict[str, tuple[Path, dict[str, Any]]] = {
     for folder in FOLDERS
     for project in [tomllib.loads((folder / "pyproject.toml").read_text())["project"]]
 }
-VERSION = PROJECTS["kubevip"][1]["version"]
+VERSIONS = {name: LIBRARY_VERSION if it in (CORE, *LIBRARIES) else VERSION for name, (it, _) in PROJECTS.items()}
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
@@ -38,16 +42,16 @@ each_distribution = pytest.mark.parametrize("name", PROJECTS)
 
 
 def wheel_of(dist: Path, name: str) -> zipfile.ZipFile:
-    return zipfile.ZipFile(dist / f"{name.replace('-', '_')}-{VERSION}-py3-none-any.whl")
+    return zipfile.ZipFile(dist / f"{name.replace('-', '_')}-{VERSIONS[name]}-py3-none-any.whl")
 
 
 def metadata_of(dist: Path, name: str) -> Message:
     with wheel_of(dist, name) as wheel:
-        return Parser().parsestr(wheel.read(f"{name.replace('-', '_')}-{VERSION}.dist-info/METADATA").decode())
+        return Parser().parsestr(wheel.read(f"{name.replace('-', '_')}-{VERSIONS[name]}.dist-info/METADATA").decode())
 
 
 def test_make_wheels_builds_a_wheel_and_an_sdist_of_each(dist: Path) -> None:
-    stems = [f"{name.replace('-', '_')}-{VERSION}" for name in PROJECTS]
+    stems = [f"{name.replace('-', '_')}-{VERSIONS[name]}" for name in PROJECTS]
     assert sorted(path.name for path in dist.iterdir()) == sorted(
         [f"{stem}-py3-none-any.whl" for stem in stems]
         + [f"{stem}.tar.gz" for stem in stems]
@@ -76,7 +80,7 @@ def test_wheel_has_the_licence(dist: Path, name: str) -> None:
     assert stated["License-Expression"] == "MIT"
     assert stated.get_all("License-File") == ["LICENSE"]
     with wheel_of(dist, name) as wheel:
-        text = wheel.read(f"{name.replace('-', '_')}-{VERSION}.dist-info/licenses/LICENSE").decode()
+        text = wheel.read(f"{name.replace('-', '_')}-{VERSIONS[name]}.dist-info/licenses/LICENSE").decode()
     assert text == (ROOT / "LICENSE").read_text()
 
 
@@ -99,9 +103,16 @@ def test_wheel_says_what_the_project_says(dist: Path, name: str) -> None:
 
 
 @each_distribution
+def test_wheel_asks_for_the_other_parts_of_its_release(dist: Path, name: str) -> None:
+    asked = map(Requirement, metadata_of(dist, name).get_all("Requires-Dist") or ())
+    own = {(it.name, str(it.specifier)) for it in asked if it.name.startswith("kubevip-")}
+    assert own == {(part, f"=={VERSIONS[part]}") for part, _ in own}
+
+
+@each_distribution
 def test_wheel_can_be_built_from_the_sdist(dist: Path, name: str) -> None:
     folder, _ = PROJECTS[name]
-    stem = f"{name.replace('-', '_')}-{VERSION}"
+    stem = f"{name.replace('-', '_')}-{VERSIONS[name]}"
     with tarfile.open(dist / f"{stem}.tar.gz") as sdist:
         names = {entry.removeprefix(f"{stem}/") for entry in sdist.getnames()}
     assert {"pyproject.toml", "README.md", "LICENSE", "PKG-INFO"} <= names
@@ -174,7 +185,7 @@ def test_extra_all_brings_every_plugin(install: Callable[[str], Path]) -> None:
 
 def test_installed_version_is_the_one_that_was_built(machine: Path) -> None:
     code = "import importlib.metadata as m; print(*sorted(d.version for d in m.distributions() if 'kubevip' in d.name))"
-    assert set(run(machine / "python", "-I", "-c", code).stdout.split()) == {VERSION}
+    assert set(run(machine / "python", "-I", "-c", code).stdout.split()) == {VERSION, LIBRARY_VERSION}
 
 
 def test_kubevip_plugins_lists_exactly_the_chosen_ones(machine: Path) -> None:
@@ -184,8 +195,9 @@ def test_kubevip_plugins_lists_exactly_the_chosen_ones(machine: Path) -> None:
     assert {name for name in present if name in words} == {"raft", "arp", "file", "commands"}
 
 
-def test_command_prints_its_version(machine: Path) -> None:
-    assert VERSION in command(machine, "version").stdout
+def test_command_prints_its_version_and_commit(machine: Path) -> None:
+    commit = run("git", "rev-parse", "--short=8", "HEAD", cwd=ROOT).stdout.strip()
+    assert command(machine, "version").stdout.replace("-dirty", "") == f"kubevip {VERSION} (commit {commit})\n"
 
 
 def test_module_does_what_the_command_does(machine: Path) -> None:

@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from kubevip._contract.toolbox.turns import in_turns as in_turns
     from kubevip._contract.usable import why_unusable as why_unusable
     from kubevip._plugins.builtin import StaticSource as StaticSource
+    from kubevip._version import IMAGE_REGISTRY as IMAGE_REGISTRY
     from kubevip._version import __version__ as __version__
     from kubevip.abc import AgentProvider as AgentProvider
     from kubevip.abc import AnnouncerProvider as AnnouncerProvider
@@ -113,7 +114,7 @@ _HOMES = {
         "kubevip._contract.toolbox.turns": "in_turns",
         "kubevip._contract.usable": "why_unusable",
         "kubevip._plugins.builtin": "StaticSource",
-        "kubevip._version": "__version__",
+        "kubevip._version": "IMAGE_REGISTRY __version__",
         "kubevip.abc": (
             "AgentProvider AnnouncerProvider CheckProvider Command ElectionProvider ObserverProvider Provider"
             " ProxyProvider SourceProvider"

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize("option", ["--version", "-V"])
 def test_kubevip_prints_its_version_when_asked_by_option(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([option]) == 0
-    assert capsys.readouterr().out == f"kubevip {__version__}\n"
+    assert capsys.readouterr().out.split()[:2] == ["kubevip", __version__]
 
 
 @pytest.mark.parametrize("words", [["status"], ["raft", "keys", "init"], []])

@@ -55,11 +55,11 @@ def fresh_process(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def test_version_prints_the_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["version"]) == 0
-    assert capsys.readouterr().out == f"kubevip {__version__}\n"
+    assert capsys.readouterr().out.split()[:2] == ["kubevip", __version__]
 
 
 def test_module_runs_like_the_command() -> None:
-    assert fresh_process("-m", "kubevip", "version").stdout == f"kubevip {__version__}\n"
+    assert fresh_process("-m", "kubevip", "version").stdout.split()[:2] == ["kubevip", __version__]
 
 
 def test_kubevip_lists_its_commands_when_none_is_given(capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,7 +13,7 @@ from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
 
-from kubevip import Duration
+from kubevip import Duration, __version__
 from kubevip.abc import SupportsFitness, SupportsPlacement, SupportsRelief, SupportsStatus
 from kubevip.errors import Awaited, ElectionError, NotPermittedError
 from kubevip.testing import make_host
@@ -87,7 +87,7 @@ async def test_status_tells_who_is_there_and_who_is_waited_for(tmp_path: Path) -
                 "state": "follower",
                 "heard_ms": None,
                 "rtt_ms": None,
-                "version": "0.1.0",
+                "version": __version__,
                 "config": "",
             },
             *(

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kubevip._version import __version__
+from kubevip._version import COMMIT, __version__
 from kubevip.errors import ConfigError, ControlError, NotPermittedError
 from kubevip_keeper._exit_status import REFUSED
 
@@ -117,8 +117,11 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def version(parsed: argparse.Namespace, options: Options) -> int:
-    """Print the version."""
-    print(f"kubevip {__version__}")
+    """Print the version, and the commit where it is known."""
+    from kubevip._plugins.parts import find_commit
+
+    commit = COMMIT or find_commit()
+    print(f"kubevip {__version__}" + (f" (commit {commit})" if commit else ""))
     return 0
 
 

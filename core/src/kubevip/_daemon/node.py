@@ -43,6 +43,7 @@ from kubevip._daemon.status import status_of
 from kubevip._daemon.status_line import keep_showing
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._plugins.machine import read_machine
+from kubevip._plugins.parts import find_parts_of_other_releases
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.fitness import EVERYTHING
 from kubevip._runtime.listener import SETTLE_SECONDS
@@ -89,6 +90,8 @@ def run(options: Options) -> int:
     with without_collection():
         registry = load_plugins(options)
         loaded = LastGood(options, registry).choose()
+    if others := ", ".join(find_parts_of_other_releases()):
+        logger.warning("kubevip %s runs with parts of another release: %s; upgrade them too", __version__, others)
     sys.setswitchinterval(SWITCH_SECONDS)
     _raise_descriptor_limit()
     link = KeeperLink.from_environment() or NoKeeper()

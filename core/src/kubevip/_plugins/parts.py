@@ -1,0 +1,31 @@
+"""What is installed of kubevip itself: from which commit, and whether all its parts are of one release."""
+
+import json
+import subprocess
+import sys
+from contextlib import suppress
+from importlib import metadata
+from pathlib import Path
+
+from kubevip._version import LIBRARY_VERSION, __version__
+
+#: Tells kubevip's own distributions from the plugins of others, which have versions of their own.
+AUTHOR = "the kubevip authors"
+
+
+def find_commit() -> str:
+    """Return the commit of a checkout, or of an installation from a git URL; "" for any other installation."""
+    with suppress(OSError, KeyError, IndexError, metadata.PackageNotFoundError):
+        if (git := Path(__file__).parents[4] / ".git").exists() and Path(__file__).parents[2].name == "src":
+            ask = ("git", "--git-dir", git, "rev-parse", "--short=8", "HEAD")
+            return subprocess.run(ask, capture_output=True, text=True, check=False).stdout.strip()
+        origin = json.loads(metadata.distribution("kubevip").read_text("direct_url.json") or "{}")
+        return str(origin["vcs_info"]["commit_id"][:8])
+    return ""
+
+
+def find_parts_of_other_releases() -> list[str]:
+    """Return name and version of each of kubevip's own distributions that is not of this release."""
+    found = (metadata.PathDistribution(it) for path in sys.path for it in Path(path).glob("kubevip*.dist-info"))
+    others = (it.metadata for it in found if it.version not in (__version__, LIBRARY_VERSION))
+    return sorted({f"{it['Name']} {it['Version']}" for it in others if it.get("Author") == AUTHOR})

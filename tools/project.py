@@ -1,0 +1,44 @@
+#!/usr/bin/env python3
+"""Print a fact of this checkout: version, commit, url or image. They come from core/src/kubevip/_version.py and git."""
+
+import os
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+SETTINGS_FILE = Path("core/src/kubevip/_version.py")
+
+_SETTINGS = runpy.run_path(str(ROOT / SETTINGS_FILE))
+VERSION: str = _SETTINGS["__version__"]
+LIBRARY_VERSION: str = _SETTINGS["LIBRARY_VERSION"]
+URL: str = _SETTINGS["PROJECT_URL"]
+REGISTRY: str = _SETTINGS["IMAGE_REGISTRY"]
+
+#: Without a registry it is the full name that containerd makes of the manifests' `kubevip:VERSION`. From the short
+#: name, podman and buildah would make localhost/kubevip, which the kubelet does not find.
+IMAGE = f"{REGISTRY}/kubevip:{VERSION}" if REGISTRY else f"docker.io/library/kubevip:{VERSION}"
+
+#: The folder of each distribution but the root's.
+PARTS = [file.parent for it in ("core", "libs/*", "plugins/*") for file in sorted(ROOT.glob(f"{it}/pyproject.toml"))]
+
+
+def version_of(folder: Path) -> str:
+    """Return the version of the distribution in a folder."""
+    return VERSION if folder == ROOT or folder.parent.name == "plugins" else LIBRARY_VERSION
+
+
+def find_commit() -> str:
+    """Return the commit, with "-dirty" after an edit. Without git, as in the image's build, KUBEVIP_COMMIT names it."""
+    if not (ROOT / ".git").exists():
+        return os.environ.get("KUBEVIP_COMMIT", "")
+    ask = ("git", "describe", "--always", "--dirty", "--abbrev=8", "--exclude=*")
+    return subprocess.run(ask, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
+
+
+if __name__ == "__main__":
+    facts = {"version": VERSION, "commit": find_commit(), "url": URL, "image": IMAGE}
+    if len(sys.argv) != 2 or sys.argv[1] not in facts:
+        sys.exit(__doc__)
+    print(facts[sys.argv[1]])
