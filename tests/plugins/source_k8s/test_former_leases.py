@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,7 @@ pytestmark = pytest.mark.anyio
 LEASE = "kube-system/plndr-svcs-lock"
 CHANGED = {"election": "raft", "former_lease": LEASE}
 TAKES_PART = Snapshot(services=(ServiceStatus(kind="election", name="raft", provider="raft", state="open"),))
+STARTED = datetime(2026, 1, 1, tzinfo=UTC)
 SHARED, LOCAL = "192.168.0.80", "192.168.0.81"
 
 
@@ -203,6 +205,26 @@ async def test_deleted_lease_is_taken_again_at_once(cluster: FakeCluster) -> Non
         await sleep(0.1)
         assert SHARED in held(node)
         assert cluster.get(LEASES, "kube-system", "plndr-svcs-lock")["spec"]["holderIdentity"] == RAFT_HOLDER
+
+
+@pytest.mark.parametrize("group", ["services", LOCAL])
+async def test_elector_gets_the_lease_after_the_last_node(cluster, tmp_path, group):
+    """The API is away for an hour, and one node stops; the elector has to wait through both."""
+    async with create_task_group() as tg:
+        async with new_pod(cluster, former_local_leases=True) as last:
+            async with new_pod(cluster, "n2", former_local_leases=True):
+                await until(lambda: held(last) == [SHARED, LOCAL])
+                await sleep(10)
+                old = OldPod(cluster, tmp_path, "n9", group)
+                tg.start_soon(old.run)
+                await sleep(10)
+                back_at = current_time() + 3600
+                cluster.fail(Drop(), when=lambda request: current_time() < back_at, times=10**6)
+                await sleep(3700)
+            await sleep(600)
+            assert (old.holds, held(last)) == (False, [SHARED, LOCAL])
+        await until(lambda: old.holds, 20)
+        tg.cancel_scope.cancel()
 
 
 @asynccontextmanager

@@ -179,8 +179,8 @@ def warning_about(lease: LeaseName, record: Record | None) -> str:
         return ""
     if record.holder == RAFT_HOLDER:
         return (
-            f"Lease {lease} belongs to nodes that elect by raft. To elect by it again, delete it when the last of "
-            "their Pods has ended"
+            f"Lease {lease} belongs to nodes that elect by raft. The last of their Pods frees it when it stops; "
+            "if none runs any more, delete the Lease"
         )
     is_ours, seconds = not record.is_foreign, record.duration_seconds or 0
     if is_ours and seconds <= LONG_SECONDS:

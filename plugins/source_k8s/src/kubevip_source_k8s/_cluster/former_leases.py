@@ -3,16 +3,38 @@
 from __future__ import annotations
 
 import logging
+import math
+from contextlib import suppress
+from copy import copy
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from anyio import Event, create_task_group, current_time, move_on_at
+from anyio import Event, create_task_group, current_time, move_on_after, move_on_at
 
-from kubevip_k8s import LEASES, MERGE_PATCH, AlreadyExists, ApiError, Conflict, Invalid, NotFound, Reflector, as_mapping
+from kubevip_k8s import (
+    JSON_PATCH,
+    LEASES,
+    MERGE_PATCH,
+    AlreadyExists,
+    ApiError,
+    Conflict,
+    Forbidden,
+    Invalid,
+    NotFound,
+    Reflector,
+    as_mapping,
+)
+from kubevip_k8s.fields import inner
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
 from kubevip_source_k8s._cluster.memory import remembering_reflector
-from kubevip_source_k8s._objects.quorum.former_lease import FormerLease, kept_lease
+from kubevip_source_k8s._objects.quorum.former_lease import (
+    WITHDRAW_SECONDS,
+    FormerLease,
+    kept_lease,
+    leaving_patch,
+    owners_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -30,12 +52,19 @@ REQUEST_SECONDS = 5.0
 RETRY_SECONDS = 1.0
 #: The longest pause after an attempt that the API did not answer, or refused.
 TROUBLE_SECONDS = 10.0
+#: A node that stops takes at most so long to shorten the Leases, with so many requests at a time.
+LEAVE_SECONDS, LEAVE_REQUESTS = 2.0, 8
+
+#: Any account may ask here who it is, from Kubernetes 1.28 on.
+_REVIEWS = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 
 
 class FormerLeases:
     """Takes over the Lease `base`, and the Leases of single addresses if the nodes elected by such.
 
     :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
+    :param only_waits: the Lease may be that of a kube-vip which serves other Services. So this node keeps no Lease, and
+        waits only while a kubevip holds one.
     :param on_taken: called with the address whose Lease has changed hands; None: the common one.
     """
 
@@ -48,9 +77,12 @@ class FormerLeases:
         rng: Random,
         memory: Memory | None,
         on_taken: Callable[[IPAddress | None], None],
+        only_waits: bool = False,
     ) -> None:
         self._api, self._base, self._rng = api, parse_lease_name(base), rng
-        self._memory, self._on_taken = memory, on_taken
+        self._memory, self._on_taken, self._only_waits = memory, on_taken, only_waits
+        self._owners: Sequence[JsonObject] | None = None  # until the API was asked
+        self._unused: set[str] = set()  # with `only_waits`: the Leases that no kubevip holds
         self._leases: dict[str, FormerLease] = {self._base.name: FormerLease()}
         self._addresses: dict[str, IPAddress | None] = {self._base.name: None}
         self._wakeup = Event()
@@ -73,7 +105,7 @@ class FormerLeases:
     @property
     def problem(self) -> str:
         """Why addresses are not held here yet; "" if they may be."""
-        waiting = [(name, it.holder) for name, it in self._leases.items() if not it.is_taken]
+        waiting = [(name, it.holder) for name, it in self._leases.items() if not self._is_clear(name)]
         if not waiting:
             return ""
         name, holder = waiting[0]
@@ -84,10 +116,10 @@ class FormerLeases:
         return f"Lease {self._base.namespace}/{name} {who}{more}: until then this node holds none of its addresses"
 
     def may_hold(self, address: IPAddress | None) -> bool:
-        """Return whether an address is free of its former Lease for good; None: the addresses of the common Lease."""
+        """Return whether an address is free of its former Lease; None: the addresses of the common Lease."""
         if address is None:
-            return self._leases[self._base.name].is_taken
-        if not self._leases[self._base.name].is_of_kubevip:
+            return self._is_clear(self._base.name)
+        if not (self._only_waits or self._leases[self._base.name].is_of_kubevip):
             return False  # kube-vip holds Local addresses by the common Lease, too
         if self._local is None:
             return True  # without the right to such Leases no Pod has used one
@@ -96,7 +128,10 @@ class FormerLeases:
             self._leases[name], self._addresses[name] = FormerLease(), address
             if self._local.synced.value:
                 self._observe_copy(self._local, name)
-        return self._leases[name].is_taken
+        return self._is_clear(name)
+
+    def _is_clear(self, name: str) -> bool:
+        return self._leases[name].is_taken or name in self._unused
 
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
         """Acquire each Lease as soon as it is free, and keep it, until cancelled.
@@ -108,14 +143,53 @@ class FormerLeases:
             for each in self.reflectors:
                 tg.start_soon(each.run, partial(self._on_changes, each))
             await can_hold()
-            while True:
-                await is_allowed()
-                wakeup, now = self._wakeup, current_time()
-                if due := [name for name, lease in self._leases.items() if lease.free_at <= now]:
-                    await self._acquire_lease(self._rng.choice(due))  # other nodes take others meanwhile
-                    continue
-                with move_on_at(min(lease.free_at for lease in self._leases.values())):
-                    await wakeup.wait()
+            try:
+                while True:
+                    await is_allowed()
+                    await self._settle_next()
+            finally:
+                with move_on_after(LEAVE_SECONDS, shield=True):
+                    await self._leave()
+
+    async def _settle_next(self) -> None:
+        """Take or mend one Lease; if none is due, wait for a change."""
+        wakeup, now = self._wakeup, current_time()
+        times = {name: lease.free_at for name, lease in self._leases.items() if not self._is_settled(name)}
+        if not (due := [name for name, time in times.items() if time <= now]):
+            with move_on_at(min(times.values(), default=math.inf)):
+                await wakeup.wait()
+            return
+        name = self._rng.choice(due)  # other nodes take others meanwhile
+        if self._only_waits and not self._leases[name].is_long:
+            self._unused.add(name)
+            self._on_taken(self._addresses[name])
+        else:
+            await self._write_lease(name)
+
+    def _is_settled(self, name: str) -> bool:
+        lease = self._leases[name]
+        if self._only_waits:  # an earlier release has taken a long one
+            return not lease.is_long and name in self._unused
+        return lease.is_long and (lease.has_owner or self._owners == [])
+
+    async def _leave(self) -> None:
+        """Shorten the nodes' Leases, the common one first. If that fails they end with their owner."""
+        names = iter([name for name, lease in self._leases.items() if lease.is_taken and not self._only_waits])
+
+        async def shorten_some() -> None:
+            with suppress(ApiError):
+                for name in names:
+                    await self._shorten(name)
+
+        async with create_task_group() as tg:
+            for _ in range(LEAVE_REQUESTS):
+                tg.start_soon(shorten_some)
+
+    async def _shorten(self, name: str) -> JsonObject:
+        path, patch = LEASES.path(self._base.namespace, name), leaving_patch(micro_time(datetime.now(UTC)))
+        return await self._api.request(
+            "PATCH", path, body=patch, content_type=JSON_PATCH, timeout_seconds=REQUEST_SECONDS
+        )
 
     def _on_changes(self, reflector: Reflector[JsonObject], changes: Sequence[Change[JsonObject]]) -> None:
         if not reflector.synced.value:
@@ -136,29 +210,65 @@ class FormerLeases:
     def _observe_lease(self, name: str, found: JsonObject | None) -> None:
         lease = self._leases[name]
         was_taken, was_of_kubevip = lease.is_taken, lease.is_of_kubevip
-        lease.observe(found, current_time())
-        if lease.is_taken != was_taken:
+        was_clear, now = self._is_clear(name), current_time()
+        lease.observe(found, now)
+        if lease.is_taken and was_taken and lease.holder:
+            lease.postpone(now + RETRY_SECONDS * self._rng.random())  # most nodes then find it mended
+        if self._only_waits:
+            self._note_use(name)
+        elif lease.is_taken != was_taken:
             what = (
                 "the nodes hold its addresses, which they share out by raft" if lease.is_taken else "somebody took it"
             )
             log.info("Lease %s/%s: %s", self._base.namespace, name, what)
-        if (lease.is_taken, lease.is_of_kubevip) != (was_taken, was_of_kubevip):
+        if (self._is_clear(name), lease.is_of_kubevip) != (was_clear, was_of_kubevip):
             self._on_taken(self._addresses[name])
         self._wakeup.set()
         self._wakeup = Event()
 
-    async def _acquire_lease(self, name: str) -> None:
-        lease, namespace = self._leases[name], self._base.namespace
-        body, version = lease.taken(micro_time(datetime.now(UTC))), lease.version
+    def _note_use(self, name: str) -> None:
+        """With `only_waits`: note whether a Pod of kubevip holds a Lease, or may be about to."""
+        lease = self._leases[name]
+        if lease.is_taken or not lease.is_of_kubevip:
+            self._unused.add(name)
+        elif lease.holder:
+            self._unused.discard(name)
+        else:
+            lease.postpone(current_time() + WITHDRAW_SECONDS)  # the next of its Pods takes a released Lease by then
+
+    async def _find_owners(self) -> Sequence[JsonObject]:
+        body = {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
         try:
-            if version:
-                method, path, kind = "PATCH", LEASES.path(namespace, name), MERGE_PATCH
-            else:
-                labels = {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
-                body = {**body, "metadata": {"namespace": namespace, "name": name, "labels": labels}}
-                # Unlike a POST, a PUT can be granted by name. Without a version it only creates: else it is Invalid.
-                method, path, kind = "PUT", LEASES.path(namespace, name), "application/json"
-            made = await self._api.request(method, path, body=body, content_type=kind, timeout_seconds=REQUEST_SECONDS)
+            review = await self._api.request("POST", _REVIEWS, body=body, timeout_seconds=REQUEST_SECONDS)
+        except (Forbidden, NotFound):
+            return []
+        return owners_of(review, self._base.namespace)
+
+    async def _take(self, name: str) -> JsonObject:
+        """Write the nodes' record into a Lease, in the version that was decided on."""
+        lease, namespace = self._leases[name], self._base.namespace
+        seen, labels = copy(lease), {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
+        if self._owners is None or (name == self._base.name and not seen.version):  # its owner may have been deleted
+            self._owners = await self._find_owners()
+        path, body = LEASES.path(namespace, name), seen.taken(micro_time(datetime.now(UTC)), self._owners)
+        if not seen.version:
+            # Unlike a POST, a PUT can be granted by name. Without a version it only creates: else it is Invalid.
+            metadata = {**inner(body, "metadata"), "namespace": namespace, "name": name, "labels": labels}
+            body = {**body, "metadata": metadata}
+            return await self._api.request("PUT", path, body=body, timeout_seconds=REQUEST_SECONDS)
+        try:
+            return await self._api.request(
+                "PATCH", path, body=body, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+            )
+        except Forbidden:
+            self._owners = []  # a server may let only those set an owner who may delete the Lease
+            raise
+
+    async def _write_lease(self, name: str) -> None:
+        lease, namespace = self._leases[name], self._base.namespace
+        version = lease.version
+        try:
+            made = await (self._shorten(name) if self._only_waits else self._take(name))
         except (AlreadyExists, Conflict, Invalid, NotFound):
             lease.postpone(current_time() + RETRY_SECONDS)  # another node was faster; the watch will show it
         except ApiError as error:
