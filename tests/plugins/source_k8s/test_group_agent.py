@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from base64 import b64decode
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Health, Level
-from kubevip_k8s import NODES
+from kubevip_k8s import MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
 from kubevip_source_k8s._cluster.group_agent import GroupAgent
 from kubevip_source_k8s._config import K8sGroupConfig
@@ -120,6 +121,59 @@ async def test_nodes_share_a_new_key_when_the_secret_is_gone(tmp_path: Path) -> 
         cluster.delete(SECRETS, "kube-system", "kubevip-services")
         await until(lambda: before != nodes[0].key == nodes[1].key)
         assert sorted(node.file["first"] for node in nodes) == [False, True]
+
+
+SECRET = SECRETS.path("kube-system", "kubevip-services")
+EMPTY = {"metadata": {"namespace": "kube-system", "name": "kubevip-services"}}
+
+
+def stored_key(cluster):
+    return b64decode(
+        cluster.get(SECRETS, "kube-system", "kubevip-services").get("data", {}).get("group.key", "")
+    ).decode()
+
+
+async def with_group(folder):
+    """Return a cluster whose node n1 has founded a group and is stopped, and the group's key."""
+    cluster = cluster_of("n1", "n2")
+    cluster.put(SECRETS, EMPTY)
+    async with running(node := Node(cluster, folder, "n1")):
+        return cluster, node.key
+
+
+@pytest.mark.parametrize("is_newcomer_first", [False, True])
+async def test_key_comes_back_when_a_tool_replaces_the_secret(tmp_path, is_newcomer_first):
+    cluster, key = await with_group(tmp_path)
+    await cluster.api().request("PUT", SECRET, body=EMPTY, timeout_seconds=1)
+    old, new = (Node(cluster, tmp_path, name) for name in ("n1", "n2"))
+    async with running(new if is_newcomer_first else old), running(old if is_newcomer_first else new):
+        assert (old.key, old.file["first"], stored_key(cluster)) == (key, True, key)
+        await until(lambda: new.key == key)
+
+
+async def test_key_of_an_earlier_release_is_marked_and_kept(tmp_path):
+    cluster, key = await with_group(tmp_path)
+    unmark = {"metadata": {"annotations": None}}
+    await cluster.api().request("PATCH", SECRET, body=unmark, content_type=MERGE_PATCH, timeout_seconds=1)
+    (tmp_path / "n1" / "group-secret.json").unlink()
+    async with running(Node(cluster, tmp_path, "n1")):
+        assert cluster.get(SECRETS, "kube-system", "kubevip-services")["metadata"]["annotations"]
+        await cluster.api().request("PUT", SECRET, body=EMPTY, timeout_seconds=1)
+        await until(lambda: stored_key(cluster))
+    assert stored_key(cluster) == key
+
+
+@pytest.mark.parametrize("way", ["emptied", "installed anew"])
+async def test_nodes_make_a_new_key_when_the_user_asks(tmp_path, way):
+    cluster, key = await with_group(tmp_path)
+    if way == "emptied":
+        await cluster.api().request("PATCH", SECRET, body={"data": None}, content_type=MERGE_PATCH, timeout_seconds=1)
+    else:
+        cluster.delete(SECRETS, "kube-system", "kubevip-services")
+        cluster.put(SECRETS, EMPTY)
+    old, new = (Node(cluster, tmp_path, name) for name in ("n1", "n2"))
+    async with running(new), running(old):
+        assert key != old.key == new.key == stored_key(cluster)
 
 
 async def test_node_learns_of_others_that_come_later(tmp_path: Path) -> None:

@@ -2,13 +2,15 @@
 
 The nodes share a key, which is in a Secret. The manifest brings it empty. A node that finds it so fills it, and founds
 the group; the API lets only one node do that. Key and members are then on the disk, so a node can start while the API
-is away. Emptying the Secret ends the group: all nodes notice the next key within seconds, and form a new one.
+is away. Emptying the Secret ends the group: all nodes notice the next key within seconds, and form a new one. A
+Secret that a tool has replaced with the manifest's gets the same key back, from the copy that each node keeps.
 """
 
 from __future__ import annotations
 
 import logging
 import secrets
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, to_thread
@@ -27,16 +29,19 @@ from kubevip_k8s import (
     Reflector,
     as_mapping,
 )
-from kubevip_k8s.fields import text
+from kubevip_k8s.fields import inner, text
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     Founding,
     GroupError,
     founding_of,
     group_file,
-    is_empty,
     kept_node,
+    known_founding,
+    new_founding,
     new_secret,
+    secret_file,
+    secret_patch,
 )
 
 if TYPE_CHECKING:
@@ -70,6 +75,7 @@ class GroupAgent:
         self._limiter = CapacityLimiter(1)
         self._nodes = Reflector(api, NODES, keep=kept_node, rng=rng)
         self._nodes_changed = Event()
+        self._copy = ""  # of the Secret
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Write the file, and keep it up to date, until cancelled."""
@@ -85,9 +91,15 @@ class GroupAgent:
         backoff, reported = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), ""
         written: Founding | None = None
         list_at = current_time()
+        with suppress(OSError, UnicodeDecodeError):
+            self._copy = await to_thread.run_sync(self._copy_file.read_text, limiter=self._limiter)
         while True:
             try:
-                founding = await self._find_founding()
+                secret = await self._read_secret()
+                if (copy := secret_file(secret)) != self._copy:
+                    await to_thread.run_sync(save_file, self._copy_file, copy.encode(), limiter=self._limiter)
+                    self._copy = copy
+                founding = founding_of(secret)
                 if founding != written or current_time() >= list_at or self._nodes_changed.is_set():
                     written, self._nodes_changed = None, Event()
                     await to_thread.run_sync(self._write, founding, await self._list_nodes(), limiter=self._limiter)
@@ -104,31 +116,40 @@ class GroupAgent:
             with move_on_after(SECRET_SECONDS):
                 await self._nodes_changed.wait()
 
-    async def _find_founding(self) -> Founding:
-        """Return the key and founder in the Secret; found the group if the Secret is empty."""
+    async def _read_secret(self) -> JsonObject:
+        """Return the Secret, after giving it a key if it lacks one."""
         path = SECRETS.path(self._config.namespace, self._config.name)
         while True:
             try:
                 found = await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
             except NotFound:
                 found = None
-            if found is not None and not is_empty(found):
-                return founding_of(found)
-            secret = new_secret(self._config.name, self._node, secrets.token_bytes(SEED_BYTES))
+            new = new_founding(self._node, secrets.token_bytes(SEED_BYTES))
             try:
-                made = await (self._create(secret) if found is None else self._fill(found, secret))
+                if found is None:
+                    made = await self._create(new_secret(self._config.name, new))
+                elif (patch := secret_patch(found, known_founding(self._copy, found), new)) is not None:
+                    made = await self._patch(found, patch)
+                else:
+                    return found
             except (AlreadyExists, Conflict):
                 continue  # another node was faster
-            log.info("wrote a key into Secret %s: this node founds the group", self._config.secret)
-            return founding_of(made)
+            if founding_of(made) == new:
+                log.info("wrote a key into Secret %s: this node founds the group", self._config.secret)
+            elif inner(made, "data") != inner(found, "data"):
+                log.info("wrote the group's key back into Secret %s, which was replaced", self._config.secret)
+            return made
 
-    async def _fill(self, empty: JsonObject, secret: JsonObject) -> JsonObject:
-        """Give the empty Secret the data of `secret`."""
-        patch = {"metadata": {"resourceVersion": text(empty, "metadata", "resourceVersion")}, "data": secret["data"]}
+    async def _patch(self, secret: JsonObject, patch: JsonObject) -> JsonObject:
         path = SECRETS.path(self._config.namespace, self._config.name)
-        return await self._api.request(
-            "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
-        )
+        try:
+            return await self._api.request(
+                "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+            )
+        except Forbidden:
+            if inner(secret, "data"):
+                return secret  # the rights of the first manifests permit no mark
+            raise
 
     async def _create(self, secret: JsonObject) -> JsonObject:
         """Create the Secret, which the rights of earlier manifests permit."""
@@ -158,6 +179,10 @@ class GroupAgent:
     @property
     def _key_file(self) -> Path:
         return self._config.file.with_name("group.key")
+
+    @property
+    def _copy_file(self) -> Path:
+        return self._config.file.with_name("group-secret.json")
 
     def _write(self, founding: Founding, nodes: Sequence[JsonObject]) -> None:
         """Write the key and the group's file where they have changed.

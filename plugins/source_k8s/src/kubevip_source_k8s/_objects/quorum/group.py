@@ -5,13 +5,14 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from hashlib import sha256
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 from kubevip_k8s import as_mapping
-from kubevip_k8s.fields import inner, objects, text, texts
+from kubevip_k8s.fields import inner, objects, text, texts, version_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
 
 #: The fields of the Secret.
 KEY, FOUNDER = "group.key", "founder"
+
+#: The nodes' mark on the Secret. An administrator who empties the Secret leaves it there; a tool that replaces the
+#: Secret with the manifest's wipes it. Its value is `KEPT`, or the digest of a key that filled an unmarked Secret.
+MARK, KEPT = "kubevip.io/filled", "kept"
 
 #: Labels of Nodes. That of the control plane has a value on some clusters, and none on others.
 ZONE, CONTROL_PLANE = "topology.kubernetes.io/zone", "node-role.kubernetes.io/control-plane"
@@ -44,25 +49,65 @@ class Founding:
     founder: str
 
 
-def new_secret(name: str, founder: str, seed: bytes) -> JsonObject:
-    """Return the Secret of a new group.
+def new_founding(founder: str, seed: bytes) -> Founding:
+    """Return the key and the founder of a new group.
 
     :param seed: 32 random bytes, the private key.
     """
     key = base64.b64encode(_BEFORE_SEED + seed).decode()
-    pem = f"-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n"
-    return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": {"name": name, "labels": {"app.kubernetes.io/name": "kubevip"}},
-        "type": "Opaque",
-        "data": {name: base64.b64encode(it.encode()).decode() for name, it in ((KEY, pem), (FOUNDER, founder))},
-    }
+    return Founding(key=f"-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n", founder=founder)
 
 
-def is_empty(secret: JsonObject) -> bool:
-    """Return whether a Secret is as the manifest makes it: no node has founded a group yet."""
-    return not inner(secret, "data")
+def new_secret(name: str, founding: Founding) -> JsonObject:
+    """Return the Secret of a new group, for a cluster that has none."""
+    metadata = {"name": name, "labels": {"app.kubernetes.io/name": "kubevip"}, "annotations": {MARK: KEPT}}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "Opaque", "data": _data_of(founding)}
+
+
+def secret_patch(secret: JsonObject, known: Founding | None, new: Founding) -> JsonObject | None:
+    """Return the merge patch that gives a Secret its key and its mark; None if it needs no change.
+
+    :param known: the content that this node has last read from the same object.
+    :param new: the content if a new group is due.
+    :raises GroupError: when a field is missing.
+    """
+    mark = text(secret, "metadata", "annotations", MARK)
+    if inner(secret, "data"):
+        wanted = founding_of(secret)
+        if known is not None and known != wanted and mark == _digest_of(wanted):
+            wanted = known  # a new node has found the wiped Secret before the group did
+        elif mark:
+            return None
+        mark = KEPT
+    elif mark:
+        wanted, mark = new, KEPT  # the administrator asks for a new group
+    else:
+        wanted, mark = (known, KEPT) if known is not None else (new, _digest_of(new))
+    metadata = {"resourceVersion": version_of(secret), "annotations": {MARK: mark}}
+    return {"metadata": metadata, "data": _data_of(wanted)}
+
+
+def _data_of(founding: Founding) -> JsonObject:
+    parts = {KEY: founding.key, FOUNDER: founding.founder}
+    return {name: base64.b64encode(it.encode()).decode() for name, it in parts.items()}
+
+
+def _digest_of(founding: Founding) -> str:
+    return sha256(founding.key.encode()).hexdigest()[:16]
+
+
+def secret_file(secret: JsonObject) -> str:
+    """Return a node's copy of the Secret."""
+    return json.dumps({"uid": text(secret, "metadata", "uid"), "data": _data_of(founding_of(secret))}) + "\n"
+
+
+def known_founding(file: str, secret: JsonObject) -> Founding | None:
+    """Return the content of a node's copy; None if it is that of another Secret, as after a new installation."""
+    copy = _parse_file(file)
+    try:
+        return founding_of(copy) if copy.get("uid") == text(secret, "metadata", "uid") else None
+    except GroupError:
+        return None
 
 
 def founding_of(secret: JsonObject) -> Founding:
