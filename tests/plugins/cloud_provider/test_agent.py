@@ -16,7 +16,6 @@ from tests.plugins.cloud_provider.running import (
     service,
 )
 
-from kubevip_cloud_provider._allocation.claim import FINALIZER
 from kubevip_cloud_provider._allocation.entries import MOST_ENTRIES
 from kubevip_cloud_provider._cluster import view
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NODES, SERVICES
@@ -45,7 +44,7 @@ def notes(cluster):
 async def test_service_gets_its_address_where_consumers_look():
     cluster = cluster_with(cidr_shop="192.168.0.200/29", interface_shop="eth1")
     put_service(cluster, "shop/web", ports=TWO_PORTS)
-    async with providing(cluster) as agent:
+    async with providing(cluster, annotate=True) as agent:
         found = service(cluster, "shop/web")
         assert "loadBalancerIP" not in found["spec"]
         assert found["metadata"]["annotations"] == {
@@ -99,7 +98,7 @@ async def test_address_is_released_when_the_service_is_deleted():
         await sleep(2)
         assert addresses(cluster, "shop/a", "blog/b") == ["192.168.0.200", ""]
         assert "the pool cidr-global has no free IPv4 address" in reason(cluster, "blog/b")
-        assert service(cluster, "shop/a")["metadata"]["finalizers"] == [FINALIZER]
+        assert "finalizers" not in service(cluster, "shop/a")["metadata"]
         await cluster.api().request("DELETE", SERVICES.path("shop", "a"), timeout_seconds=1)
         await sleep(2)
         assert service(cluster, "shop/a") is None
@@ -113,6 +112,19 @@ async def test_address_is_released_when_the_service_is_deleted():
         found = service(cluster, "blog/b")
         assert "finalizers" not in found["metadata"]
         assert not found["metadata"].get("annotations")
+
+
+async def test_address_leaves_one_list_before_it_enters_another():
+    cluster = cluster_with(cidr_global="192.168.0.200/32")
+    put_service(cluster, "shop/a")
+    async with providing(cluster):
+        put_service(cluster, "blog/b")
+        await sleep(2)
+        cluster.fail(Delay(seconds=3), when=lambda it: it.path.endswith("/shop/configmaps/plndr"))
+        cluster.delete(SERVICES, "shop", "a")
+        while not addresses(cluster, "blog/b"):
+            await sleep(0.05)
+        assert entries(cluster, "shop") == []
 
 
 async def test_service_deleted_unseen_frees_its_address():

@@ -14,11 +14,15 @@ from tests.plugins.cloud_provider.running import (
     show,
 )
 
-from kubevip_cloud_provider._allocation.claim import ADDRESSES, Rules, read_claim
+from kubevip_cloud_provider._allocation.claim import ADDRESSES, INTERFACE, Rules, read_claim
 from kubevip_cloud_provider._cluster.view import SKIP_SECONDS
 from kubevip_k8s import CONFIG_MAPS, SERVICES
+from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_k8s.pools import IN_USE, asks_for_dhcp, condition_of
 from kubevip_k8s.testing import Fail, Stall
+from kubevip_source_k8s._objects.kept import kept_service
+from kubevip_source_k8s._objects.service import Rules as SourceRules
+from kubevip_source_k8s._objects.service import request_of
 
 pytestmark = pytest.mark.anyio
 
@@ -81,12 +85,29 @@ async def test_pinned_address_comes_back_after_a_pause(away, back):
 async def test_service_follows_what_its_user_writes():
     cluster = cluster_with(cidr_global=POOL)
     put_service(cluster, "shop/a")
-    async with providing(cluster):
+    async with providing(cluster, annotate=True):
         await change(cluster, "shop/a", {"spec": {"loadBalancerIP": "192.168.0.201"}})
         assert service(cluster, "shop/a")["metadata"]["annotations"] == {ADDRESSES: "192.168.0.201"}
         await change(cluster, "shop/a", {"metadata": {"annotations": {ADDRESSES: "192.168.0.202"}}})
         await sleep(60)
         assert addresses(cluster, "shop/a") == "192.168.0.202"
+
+
+async def test_provider_writes_no_annotation_that_users_write():
+    """An earlier release has served "old". Its device stays named, for the nodes that still run that release."""
+    cluster = cluster_with(cidr_global=POOL, interface_global="eth1")
+    put_service(cluster, "shop/old")
+    async with providing(cluster, annotate=True):
+        pass
+    put_service(cluster, "shop/new")
+    async with providing(cluster):
+        found = [service(cluster, name) for name in ("shop/old", "shop/new")]
+    assert [it["metadata"]["annotations"] for it in found] == [{INTERFACE: "eth1"}, {POOL_INTERFACE: "eth1"}]
+    requests = [request_of(kept_service(it), SourceRules()) for it in found]
+    assert [(str(*it.addresses), it.interface) for it in requests] == [
+        ("192.168.0.200", "eth1"),
+        ("192.168.0.201", "eth1"),
+    ]
 
 
 def test_field_that_an_earlier_release_wrote_is_no_request():

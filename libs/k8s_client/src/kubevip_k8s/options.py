@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,6 +24,21 @@ LEASE_NAME, LONGEST_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*
 
 #: The ConfigMap of `kubevip manifest --pool`. `plndr` and `kubevip` belong to the administrator.
 MANIFEST_POOLS = "kubevip-pools"
+
+#: The annotation of a Service in which the cloud provider notes the device of its pool. Users write another one.
+POOL_INTERFACE = "kubevip.io/pool-interface"
+
+
+def moved_with_pod(place: str) -> str:
+    """Return "NAMESPACE" or "NAMESPACE/NAME" as it is after a tool has moved the manifest to another namespace.
+
+    A tool like kustomize moves the objects, and leaves the text of the configuration alone. So a manifest tells its
+    Pods which namespace it was printed for, and which one they run in.
+    """
+    namespace, slash, name = place.partition("/")
+    if namespace != os.environ.get("KUBEVIP_MANIFEST_NAMESPACE"):
+        return place
+    return f"{os.environ.get('POD_NAMESPACE') or namespace}{slash}{name}"
 
 
 @frozen
@@ -111,7 +127,7 @@ class ApiOptions:
 class PoolPlaces:
     """The location of the address pools."""
 
-    namespace: str = field(default="kube-system", validator=_check_namespace)
+    namespace: str = field(default="kube-system", converter=moved_with_pod, validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
     """The names of the ConfigMaps. All existing ones count; for a key that is in several, the first ConfigMap wins."""

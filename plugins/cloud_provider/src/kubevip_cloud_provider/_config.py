@@ -22,6 +22,9 @@ class CloudProviderConfig(PoolOptions):
     """Whether Services without a class are left alone; else they get addresses, too."""
     entries: bool = True
     """Whether the addresses of each namespace are also listed in its ConfigMap `plndr`, for `mode: configmap`."""
+    annotate: bool | None = None
+    """Whether a Service's addresses and device are also written into kube-vip's annotations, for a kube-vip that
+    announces them. Default: only if this process has no source `k8s`."""
 
     @property
     def rules(self) -> Rules:

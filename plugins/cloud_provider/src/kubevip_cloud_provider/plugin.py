@@ -67,7 +67,7 @@ async def open_cloud_provider(config: CloudProviderConfig, host: Host) -> AsyncG
     from kubevip_k8s import open_api
 
     async with open_api(config.access) as api:
-        yield CloudProvider(api, config, node=host.node_name, rng=host.rng)
+        yield CloudProvider(api, config, node=host.node_name, rng=host.rng, status=host.status)
 
 
 def describe_cloud_provider(config: CloudProviderConfig, outlook: Outlook) -> Description:

@@ -8,7 +8,7 @@ from attrs import field, frozen, validators
 
 from kubevip import Duration
 from kubevip_election_k8s._lease.timing import Timing
-from kubevip_k8s.options import ApiOptions, LeaseName, parse_lease_name
+from kubevip_k8s.options import ApiOptions, LeaseName, moved_with_pod, parse_lease_name
 
 #: kube-vip's name for the Lease of its control plane; that of its services, plndr-svcs-lock, is the source's.
 DEFAULT_LEASE = "kube-system/plndr-cp-lock"
@@ -30,7 +30,7 @@ def _check_lease(_: object, __: object, value: str) -> None:
 class LeaseConfig(ApiOptions):
     """A Lease of Kubernetes that elects the holder. Nodes that name the same Lease elect one of themselves."""
 
-    lease: str = field(default=DEFAULT_LEASE, validator=_check_lease)
+    lease: str = field(default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease)
     """NAMESPACE/NAME of the Lease. Other programs that elect on it, such as those with client-go, take part."""
     scope: Scope = Scope.LEASE
     """lease: one holder for all groups of this election, so a thousand groups cost one renewal. service: each group

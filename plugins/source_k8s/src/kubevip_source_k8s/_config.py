@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
-from attrs import field, frozen, validators
+from attrs import converters, field, frozen, validators
 
 from kubevip import IPAddress, Port
-from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, PoolPlaces
+from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, PoolPlaces, moved_with_pod
 
 _NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
 
@@ -39,7 +39,7 @@ def _check_path(_: object, __: object, path: Path) -> None:
 class K8sGroupConfig(ApiOptions):
     """How the nodes of a cluster find one another, to elect among themselves."""
 
-    secret: str = field(default="kube-system/kubevip-services", validator=_check_secret)
+    secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)
     """NAMESPACE/NAME of the Secret with the key of the group, and the name of the node that founds it. The first node
     fills it."""
     file: Path = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
@@ -176,7 +176,7 @@ class K8sSourceConfig(ApiOptions):
     election: str | None = None
     """The election of `group`, and of the group that each Service of the policy Local has. Default: a Lease of the
     source's own; with `group`, the election that the group has."""
-    lease: str | None = field(default=None, validator=_check_lease)
+    lease: str | None = field(default=None, converter=converters.optional(moved_with_pod), validator=_check_lease)
     """NAMESPACE/NAME of the source's own Lease. Default: kube-system/plndr-svcs-lock for services,
     NAMESPACE/plunder-lock for configmap."""
     lease_per_service: bool = False
@@ -184,9 +184,12 @@ class K8sSourceConfig(ApiOptions):
     follow_local_pods: bool = True
     """Whether the address of a Service of the policy Local goes to a node with one of its Pods. Switch it off where
     `election` has one holder for all groups: that node then holds the address, and warns while it has no such Pod."""
-    former_lease: str | None = field(default=None, validator=_check_lease)
+    former_lease: str | None = field(
+        default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
+    )
     """NAMESPACE/NAME of the Lease by which other Pods held the addresses before `election` or `group` did. Nothing is
-    held here while one of them has it; when it is free, these nodes take it for good."""
+    held here while one of them has it; when it is free, these nodes keep it for as long as one of them runs. With
+    MetalLB's pools they only wait for Pods of kubevip, and leave the Lease to a kube-vip beside them."""
     former_local_leases: bool = False
     """Whether Services of the policy Local had Leases of their own, named after `formerLease`. This needs rights to all
     Leases of the namespace."""

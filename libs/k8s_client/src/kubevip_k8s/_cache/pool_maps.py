@@ -33,7 +33,7 @@ class PoolMaps:
     """Follows the ConfigMaps and MetalLB objects that `options` names.
 
     Released manifests grant no right to `kubevip-pools`. Beside other ConfigMaps it counts as absent while it is
-    forbidden.
+    forbidden. So do MetalLB's ConfigMaps and Secrets: a tool that moves a manifest moves the rights to them away.
 
     :param recall: returns the saved copy of a collection by its path, for a start without the API.
     """
@@ -76,7 +76,7 @@ class PoolMaps:
         if options.metallb is not None:
             self._metallb = [
                 *(follow(resource, options.metallb, is_custom=True) for resource in METALLB),
-                follow(CONFIG_MAPS, options.metallb),
+                follow(CONFIG_MAPS, options.metallb, is_optional=True),
                 follow(SECRETS, options.metallb, field_selector="type=kubernetes.io/basic-auth", is_optional=True),
             ]
         self._namespaces = follow(NAMESPACES, None)

@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from kubevip_k8s import as_mapping, as_sequence, as_text
 from kubevip_k8s.fields import inner, key_of, objects, texts, version_of
+from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_k8s.pools import (
     ALLOCATED,
     ASKED_ADDRESSES,
@@ -38,8 +39,19 @@ if TYPE_CHECKING:
 
 PREFIX = "kube-vip.io/"
 ADDRESSES, INTERFACE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInterface"
-#: Kubernetes' own finalizer for a cloud provider's clean-up; kube-vip's provider writes it, too.
+#: Kubernetes' own finalizer for a cloud provider's clean-up. kube-vip's provider writes it, and earlier releases did.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
+
+#: The field that earlier releases wrote an address into.
+SPECIFIED = "spec.loadBalancerIP"
+
+#: The fields that others write as well, each with its path in `managedFields`.
+_SHARED_FIELDS = {
+    ADDRESSES: ("f:metadata", "f:annotations", f"f:{ADDRESSES}"),
+    INTERFACE: ("f:metadata", "f:annotations", f"f:{INTERFACE}"),
+    FINALIZER: ("f:metadata", "f:finalizers", f'v:"{FINALIZER}"'),
+    SPECIFIED: ("f:spec", "f:loadBalancerIP"),
+}
 
 #: The name by which the server records kubevip's writes. Without a `fieldManager` it takes the same from User-Agent.
 MANAGER = "kubevip"
@@ -75,7 +87,7 @@ class Claim:
     serves for it, and `external` its `externalIPs`.
 
     The other fields are needed to write: the version of the object, and its current values. `written` are the
-    annotations that kubevip alone wrote.
+    annotations and finalizers that kubevip alone wrote.
     """
 
     key: Key
@@ -102,7 +114,8 @@ class Claim:
     elsewhere: tuple[IPAddress, ...] = ()
     external: tuple[IPAddress, ...] = ()
     annotation: str = ""
-    interface: str = ""
+    named_interface: str = ""
+    pool_interface: str = ""
     written: tuple[str, ...] = ()
     finalizers: tuple[str, ...] = ()
     conditions: tuple[JsonObject, ...] = field(default=(), repr=False)
@@ -116,6 +129,11 @@ class Claim:
     def current(self) -> tuple[IPAddress, ...]:
         """The addresses in the Service's status."""
         return self.given or self.inherited
+
+    @property
+    def interface(self) -> str:
+        """The device that the Service names, else the one that was noted for its pool; "" for any."""
+        return self.named_interface or self.pool_interface
 
     @property
     def name(self) -> str:
@@ -139,14 +157,14 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
     annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
-    written = tuple(name for name in (ADDRESSES, INTERFACE) if _is_written(metadata, "metadata", "annotations", name))
+    written = written_by_kubevip(metadata)
     conditions = tuple(objects(status, "conditions"))
     given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
     where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
     if not request:
         name, request = find_annotation(service, ASKED_ADDRESSES)
         where = f"annotation {name}"
-    if not request and not _is_written(metadata, "spec", "loadBalancerIP"):  # earlier releases wrote it
+    if not request and SPECIFIED not in written:
         where, request = "spec.loadBalancerIP", specified
     is_ours = is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
     is_ours = is_ours and BY_DHCP not in map(str.strip, request.split(","))
@@ -177,7 +195,8 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         elsewhere=() if is_ours or given else shown,
         external=tuple(read_addresses(texts(spec, "externalIPs")[:MOST_ADDRESSES])),
         annotation=annotation,
-        interface=as_text(annotations.get(INTERFACE)).strip(),
+        named_interface=as_text(annotations.get(INTERFACE)).strip(),
+        pool_interface=as_text(annotations.get(POOL_INTERFACE)).strip(),
         written=written,
         finalizers=tuple(texts(metadata, "finalizers")),
         conditions=conditions,
@@ -195,11 +214,14 @@ def _ports(spec: JsonObject) -> Iterator[Port]:
             yield as_text(port.get("protocol")) or "TCP", number
 
 
-def _is_written(metadata: JsonObject, *path: str) -> bool:
-    """Return whether kubevip wrote the field at `path`, and no other manager has set it since."""
-    *outer, name = (f"f:{step}" for step in path)
+def written_by_kubevip(metadata: JsonObject) -> tuple[str, ...]:
+    """Return the fields among `_SHARED_FIELDS` that kubevip wrote, and that no other manager has set since."""
     entries = objects(metadata, "managedFields")
-    return {it.get("manager") for it in entries if name in inner(it, "fieldsV1", *outer)} == {MANAGER}
+    return tuple(
+        name
+        for name, (*outer, last) in _SHARED_FIELDS.items()
+        if {it.get("manager") for it in entries if last in inner(it, "fieldsV1", *outer)} == {MANAGER}
+    )
 
 
 def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:

@@ -52,13 +52,21 @@ def entries_text(config_map: JsonObject, given: Iterable[tuple[Claim, tuple[IPAd
 
     :param given: the Services of the namespace that have addresses, in a stable order.
     """
-    by_hand = [entry for entry in _entries(config_map) if not as_text(entry.get("uid"))]
-    entries = [*by_hand, *(entry for claim, addresses in given for entry in _entries_of(claim, addresses))]
+    entries = [*_by_hand(config_map), *(entry for claim, addresses in given for entry in _entries_of(claim, addresses))]
     text = json.dumps({"services": entries[:MOST_ENTRIES]}, separators=(",", ":"))
     before = fields.text(config_map, "data", KEY)
     if text == before or (not entries and not before):
         return None
     return text
+
+
+def text_by_hand(config_map: JsonObject) -> str | None:
+    """Return the text of the key without any cloud provider's entries; None if no others are left."""
+    return json.dumps({"services": by_hand}) if (by_hand := _by_hand(config_map)) else None
+
+
+def _by_hand(config_map: JsonObject) -> list[JsonObject]:
+    return [entry for entry in _entries(config_map) if not as_text(entry.get("uid"))]
 
 
 def _entries_of(claim: Claim, addresses: tuple[IPAddress, ...]) -> Iterator[Mapping[str, object]]:

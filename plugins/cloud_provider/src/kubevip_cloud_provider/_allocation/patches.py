@@ -2,7 +2,8 @@
 
 Pure. It is a patch of `services/status`, which may change annotations and finalizers, too, but not the specification;
 Kubernetes' own service controller writes its finalizer that way. The patch names the version of the Service that it was
-made from, so that the server refuses one that is out of date. It never changes an annotation that a user wrote.
+made from, so that the server refuses one that is out of date. It never changes an annotation that a user wrote, and
+adds no finalizer: a Service can be deleted while kubevip is away.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE, show_addresses
+from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_k8s.pools import ALLOCATED, IN_USE
 
 if TYPE_CHECKING:
@@ -20,10 +22,12 @@ if TYPE_CHECKING:
 _LONGEST_MESSAGE = 1000
 
 
-def service_patch(outcome: Outcome, *, now: str) -> JsonObject | None:
+def service_patch(outcome: Outcome, *, now: str, annotates: bool = False) -> JsonObject | None:
     """Return the merge patch of a Service; None: no change is needed.
 
     :param now: wall-clock time as "2026-11-22T10:15:02Z".
+    :param annotates: also write the annotations in which kube-vip looks. Users write them, too, and the server then
+        refuses their server-side apply.
     """
     claim = outcome.claim
     metadata: dict[str, object] = {}
@@ -31,7 +35,7 @@ def service_patch(outcome: Outcome, *, now: str) -> JsonObject | None:
     if (finalizers := _finalizers(outcome)) != claim.finalizers:
         metadata["finalizers"] = list(finalizers) or None
     if not claim.is_deleted:
-        if annotations := _annotations(outcome):
+        if annotations := _annotations(outcome, annotates=annotates):
             metadata["annotations"] = annotations
         if (conditions := _conditions(outcome, now)) != claim.conditions:
             status["conditions"] = [dict(it) for it in conditions] or None
@@ -40,25 +44,33 @@ def service_patch(outcome: Outcome, *, now: str) -> JsonObject | None:
     return {"metadata": {**metadata, "resourceVersion": claim.version}, **({"status": status} if status else {})}
 
 
-def _annotations(outcome: Outcome) -> dict[str, str | None]:
-    """Return the changes of the annotations in which kube-vip, and a source without `onlyAllocated`, look."""
+def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
+    """Return the changes of the annotations."""
     claim = outcome.claim
+    interface = (claim.interface or outcome.interface) if outcome.addresses else ""
+    # A device that stands in kube-vip's annotation stays there: nodes of an earlier release look nowhere else.
+    is_named = annotates or bool(claim.named_interface)
     changes: dict[str, str | None] = {}
     for name, value, wanted in (
-        (ADDRESSES, claim.annotation, show_addresses(outcome.addresses)),
-        (INTERFACE, claim.interface, (claim.interface or outcome.interface) if outcome.addresses else ""),
+        (ADDRESSES, claim.annotation, show_addresses(outcome.addresses) if annotates else ""),
+        (INTERFACE, claim.named_interface, interface if is_named else ""),
+        (POOL_INTERFACE, claim.pool_interface, "" if is_named else interface),
     ):
-        if value != wanted and (not value or name in claim.written):
+        if value != wanted and (not value or name in (*claim.written, POOL_INTERFACE)):
             changes[name] = wanted or None
     return changes
 
 
 def _finalizers(outcome: Outcome) -> tuple[str, ...]:
-    """Return the finalizers that a Service should have: ours while it has an address, so that we see it go."""
-    others = tuple(it for it in outcome.claim.finalizers if it != FINALIZER)
-    if not outcome.addresses:
-        return others
-    return outcome.claim.finalizers if FINALIZER in outcome.claim.finalizers else (*others, FINALIZER)
+    """Return the finalizers that a Service should have.
+
+    That of an earlier release goes at once. That of another cloud provider goes with the address: the provider may
+    still run, and would write it again.
+    """
+    claim = outcome.claim
+    if outcome.addresses and FINALIZER not in claim.written:
+        return claim.finalizers
+    return tuple(it for it in claim.finalizers if it != FINALIZER)
 
 
 def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:

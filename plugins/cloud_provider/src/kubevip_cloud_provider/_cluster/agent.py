@@ -17,7 +17,7 @@ from kubevip_cloud_provider._cluster.view import View
 from kubevip_k8s import ApiError, EventWriter, Notice, Retries, fields, may_concern_one_object
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
     from random import Random
 
     from kubevip import Problem
@@ -44,10 +44,19 @@ class CloudProvider:
     """Gives Services their addresses. Any number of providers may run at once, but a single one has less to do.
 
     :param node: the node that reports.
+    :param status: returns the status of this process, which says whether it announces Services itself.
     """
 
-    def __init__(self, api: Api, config: CloudProviderConfig, *, node: str, rng: Random) -> None:
-        self._api, self._config, self._rng = api, config, rng
+    def __init__(
+        self,
+        api: Api,
+        config: CloudProviderConfig,
+        *,
+        node: str,
+        rng: Random,
+        status: Callable[[], Awaitable[Mapping[str, object]]] | None = None,
+    ) -> None:
+        self._api, self._config, self._rng, self._status = api, config, rng, status
         self._events = EventWriter(api, controller=CONTROLLER, node=node)
         self._reservations = Reservations(api, config.namespace)
         self._services = ServiceWriter(api, self._events)
@@ -88,10 +97,17 @@ class CloudProvider:
                     await sleep(backoff.next(self._rng.random()))
                     continue
                 backoff.reset()
-                self._allocator = Allocator(reserved)
+                self._allocator, self._services.annotates = Allocator(reserved), await self._annotates()
                 why = await self._serve(self._allocator)
                 log.info("reading all Services anew: %s", why)
                 await sleep(FIRST_PAUSE_SECONDS * self._rng.random())
+
+    async def _annotates(self) -> bool:
+        """Return whether a kube-vip may wait for its annotations."""
+        if self._config.annotate is not None or self._status is None:
+            return bool(self._config.annotate)
+        services = fields.objects(await self._status(), "services")
+        return not any((it.get("kind"), it.get("provider")) == ("source", "k8s") for it in services)
 
     async def _serve(self, allocator: Allocator) -> str:
         """Give addresses until another cloud provider has done so; return the reason."""
@@ -125,6 +141,7 @@ class CloudProvider:
                     if allocator.has_new_reservations:
                         await self._reservations.write(allocator.reserved)
                         allocator.has_new_reservations = False
+                    await self._unlist_deleted(view, lists)
                     await self._write(outcomes, lists)
                 except ApiError as error:
                     self._note_failure(error)
@@ -134,6 +151,20 @@ class CloudProvider:
                 else:
                     self._note_failure(None)
                     backoff.reset()
+
+    async def _unlist_deleted(self, view: View, lists: Lists) -> None:
+        """Take deleted Services out of the lists before others get their addresses: two namespaces would hold them.
+
+        :raises ApiError: the server fails for all lists.
+        """
+        while self._config.entries and view.shrunk:
+            namespace = view.shrunk.pop()
+            try:
+                await lists.write(namespace)
+            except ApiError as error:
+                if not may_concern_one_object(error):  # else one namespace would stop all; `_catch_up` tries again
+                    view.shrunk.add(namespace)
+                    raise
 
     async def _write(self, outcomes: list[Outcome], lists: Lists) -> None:
         """Write the outcomes. A Service that the server refuses is left to the retries.

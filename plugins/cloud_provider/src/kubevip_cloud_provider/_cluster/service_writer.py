@@ -33,6 +33,8 @@ class ServiceWriter:
 
     def __init__(self, api: Api, events: EventWriter) -> None:
         self._api, self._events = api, events
+        self.annotates = False
+        """Whether the addresses are also written into kube-vip's annotation."""
 
     async def write(self, outcome: Outcome) -> bool:
         """Write an outcome unless the Service has it already; return False when the Service has changed since.
@@ -40,7 +42,7 @@ class ServiceWriter:
         :raises ApiError: the server does not answer, or refuses.
         """
         claim = outcome.claim
-        patch = service_patch(outcome, now=_now())
+        patch = service_patch(outcome, now=_now(), annotates=self.annotates)
         try:
             if patch is not None:
                 answer = await self._api.request(

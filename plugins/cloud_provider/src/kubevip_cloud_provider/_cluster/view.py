@@ -44,12 +44,13 @@ class View:
     """Copies of the objects that the allocator needs. The allocator gets the complete copies, then each change.
 
     `changed` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces
-    whose list of addresses may be out of date.
+    whose list of addresses may be out of date; the lists of those in `shrunk` may have an address that is free.
     """
 
     def __init__(self, api: Api, config: CloudProviderConfig, allocator: Allocator, rng: Random) -> None:
         self.changed = Event()
         self.dirty: set[str] = set()
+        self.shrunk: set[str] = set()
         self._config, self._allocator = config, allocator
         self.is_loaded = False
         """Whether the allocator has all objects."""
@@ -107,6 +108,7 @@ class View:
                 await checkpoint()
         self.is_loaded = True
         self.dirty.update(namespace for namespace, _ in self.lists)
+        self.shrunk |= self.dirty
         self.changed.set()
 
     def _set_claim(self, key: Key, claim: Claim) -> None:
@@ -128,6 +130,8 @@ class View:
             if change.kind is ChangeKind.DELETED:
                 self._allocator.set_claim(change.key, None)
                 self.dirty.add(change.key[0])
+                if change.object.current:
+                    self.shrunk.add(change.key[0])
             else:
                 self._set_claim(change.key, change.object)
         self.changed.set()

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
 from kubevip_k8s.fields import inner, key_of, objects, text, texts
+from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, REQUEST_ANNOTATIONS, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
@@ -48,7 +49,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     if ours := {
         intern(name): annotations[name]
         for name in annotations
-        if name.startswith((PREFIX, WRITTEN, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS))
+        if name.startswith((PREFIX, WRITTEN, POOL_INTERFACE, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS))
     }:
         kept["annotations"] = ours
     asked = _picked(spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity"))

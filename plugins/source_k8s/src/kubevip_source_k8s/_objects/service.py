@@ -16,7 +16,7 @@ from attrs import frozen
 from kubevip import Severity
 from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
 from kubevip_k8s.leases import lease_of_service
-from kubevip_k8s.options import INTERFACE_NAME
+from kubevip_k8s.options import INTERFACE_NAME, POOL_INTERFACE
 from kubevip_k8s.pools import (
     BY_DHCP,
     LEASED,
@@ -275,13 +275,14 @@ class _Reader:
             return None
 
     def interface(self) -> str:
-        """Return the device that the annotation names."""
-        if not (name := self._annotation(INTERFACE)):
+        """Return the device that the Service names, else that of its pool."""
+        annotation = PREFIX + INTERFACE if self._annotation(INTERFACE) else POOL_INTERFACE
+        if not (name := text(self._service, "metadata", "annotations", annotation).strip()):
             return "auto"
         if re.fullmatch(INTERFACE_NAME, name):
             return name
         message = f'expected the name of a network device or "auto", got "{name[:40]}"'
-        self._problem(message, "metadata", "annotations", PREFIX + INTERFACE)
+        self._problem(message, "metadata", "annotations", annotation)
         return "auto"
 
     def lease(self) -> LeaseName:
