@@ -113,7 +113,8 @@ def run_real_server(
         *(f"--advertise-address={_LOOPBACK if address == _ANY else address}", f"--service-account-issuer={url}"),
         f"--service-account-key-file={directory / 'accounts.crt'}",
         f"--service-account-signing-key-file={directory / 'accounts.key'}",
-        *("--service-cluster-ip-range=10.96.0.0/16", "--endpoint-reconciler-type=none", "--profiling=false"),
+        "--service-cluster-ip-range=10.96.0.0/16,fd96::/112",
+        *("--endpoint-reconciler-type=none", "--profiling=false"),
         f"--watch-cache={str(has_watch_cache).lower()}",
     ]
     with _process(etcd_arguments, etcd_log) as process:
