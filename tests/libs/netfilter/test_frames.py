@@ -21,9 +21,11 @@ from kubevip_netfilter.frames import (
     MARK_OFFSETS,
     Claim,
     announcement,
+    answer,
     mark_of,
     probe,
     read_claim,
+    read_question,
 )
 
 if TYPE_CHECKING:
@@ -170,3 +172,31 @@ def test_probe_bears_its_mark(address: IPAddress) -> None:
     frame = probe(address, MAC, mark=MEMBER)
     assert read_claim(frame) == Claim(address, MAC, True, (MEMBER,))
     assert frame == bytes(Ether(frame)) or address.version == 4  # its checksum is right
+
+
+def test_arp_answer_goes_to_the_asker() -> None:
+    question = read_question(arp(psrc="192.0.2.1", pdst=str(A4)))
+    reply = ARP(op=2, hwsrc=MAC.hex(":"), psrc=str(A4), hwdst=RIVAL.hex(":"), pdst="192.0.2.1")
+    assert answer(question, MAC, is_router=False) == bytes(Ether(src=MAC.hex(":"), dst=RIVAL.hex(":")) / reply)
+
+
+def test_ndp_answer_is_solicited_and_goes_to_the_asker() -> None:
+    ethernet = Ether(src=RIVAL.hex(":"), dst="33:33:ff:77:ab:cd")
+    question = read_question(bytes(ethernet / IPv6(src="fe80::1", dst="ff02::1:ff77:abcd") / ICMPv6ND_NS(tgt=str(A6))))
+    reply = IPv6(src=str(A6), dst="fe80::1") / ICMPv6ND_NA(tgt=str(A6), R=1, S=1, O=1)
+    reply /= ICMPv6NDOptDstLLAddr(lladdr=MAC.hex(":"))
+    assert answer(question, MAC, is_router=True) == bytes(Ether(src=MAC.hex(":"), dst=RIVAL.hex(":")) / reply)
+
+
+@pytest.mark.parametrize("address", [A4, A6])
+def test_announcements_and_marked_probes_ask_nothing(address: IPAddress) -> None:
+    frames = (*announcement(address, RIVAL, is_router=False), probe(address, RIVAL, mark=mark_of("a", "b")))
+    assert [read_question(it) for it in frames] == [None] * len(frames)
+    assert read_question(probe(address, RIVAL)).address == address
+
+
+@given(st.sampled_from([probe(A4, RIVAL), probe(A6, RIVAL)]), st.integers(0, 80), st.binary(max_size=8))
+def test_any_question_that_is_read_can_be_answered(frame: bytes, at: int, junk: bytes) -> None:
+    for broken in (frame[:at] + junk, frame[:at] + junk + frame[at + len(junk) :]):
+        if (question := read_question(broken)) is not None:
+            assert read_claim(answer(question, MAC, is_router=False)).hardware_address == MAC

@@ -25,7 +25,7 @@ _ALL_NODES = IPv6Address("ff02::1").packed
 _SOLICITED_NODE = IPv6Address("ff02::1:ff00:0").packed[:13]  # the last 24 bits are the address's (RFC 4291 2.7.1)
 #: The option that bears a mark: a type for experiments (RFC 4727 5.1.3), which other receivers ignore (RFC 4861 4.6).
 MARK_OPTION = 253
-_ROUTER, _OVERRIDE = 0x80, 0x20  # flags of an advertisement (RFC 4861 4.4)
+_ROUTER, _SOLICITED, _OVERRIDE = 0x80, 0x40, 0x20  # flags of an advertisement (RFC 4861 4.4)
 
 #: How each mark begins. Marks follow an ARP packet in its frame, where there is padding in any case. An IPv6 packet
 #: holds one as an option, since a bridge may cut off the bytes behind the packet; older members look for it only there.
@@ -39,13 +39,15 @@ class Claim(NamedTuple):
     """A machine at a hardware address says that it has an address, or (a probe) asks whether another has it.
 
     `marks` are there when that machine runs kubevip. A probe with a mark comes from a node that stands by; one
-    without is of a machine that wants the address.
+    without is of a machine that wants the address. `asker` is the address of a machine whose question
+    `read_question` has read.
     """
 
     address: IPv4Address | IPv6Address
     hardware_address: bytes
     is_probe: bool
     marks: tuple[bytes, ...] = ()
+    asker: bytes = b""
 
 
 @lru_cache(maxsize=20_000)  # for thousands of groups and their members
@@ -70,6 +72,21 @@ def read_claim(frame: bytes) -> Claim | None:
     if ethertype == ETHERTYPE_IPV6:
         return _read_ndp(frame[6:12], frame[14:])
     return None
+
+
+def read_question(frame: bytes) -> Claim | None:
+    """Return the question in a received frame: which hardware address `address` has. None if there is none.
+
+    An announcement in the form of a request is none, nor is the probe of a node that stands by.
+    """
+    if (claim := read_claim(frame)) is None or claim.marks:
+        return None
+    if claim.address.version == 4:
+        is_question, asker, target = frame[21] == _ARP_REQUEST, frame[28:32], IPv4Address(frame[38:42])
+        return Claim(target, frame[22:28], True, asker=asker) if is_question and asker != target.packed else None
+    if frame[54] != _SOLICITATION:
+        return None
+    return Claim(IPv6Address(frame[62:78]), claim.hardware_address, True, asker=frame[22:38])
 
 
 def _read_arp(packet: bytes) -> Claim | None:
@@ -159,6 +176,29 @@ def announcement(
     return plain, _neighbour_message(hardware_address, packed, _ALL_NODES, message)
 
 
+def answer(question: Claim, hardware_address: bytes, *, is_router: bool) -> bytes:
+    """Return the frame that answers a question of `read_question`: RFC 826, RFC 4861 7.2.4.
+
+    :param is_router: as for `announcement`.
+    """
+    packed, asker = question.address.packed, question.asker
+    if question.address.version == 4:
+        frame = _arp(_ARP_REPLY, hardware_address, packed, question.hardware_address, asker)
+    elif asker == _NOBODY6:  # it has no address yet, so all get the answer
+        return announcement(question.address, hardware_address, is_router=is_router)[0]
+    else:
+        flags = _SOLICITED | _OVERRIDE | (_ROUTER if is_router else 0)
+        message = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, flags << 24) + packed
+        message += _write_option(_TARGET_OPTION, hardware_address)
+        frame = _neighbour_message(hardware_address, packed, asker, message)
+    return question.hardware_address + frame[6:]
+
+
+def solicited_node(address: bytes) -> bytes:
+    """Return the multicast group in which neighbours ask for an IPv6 address."""
+    return _SOLICITED_NODE + address[-3:]
+
+
 def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: bytes = b"") -> bytes:
     """Return the frame that asks whether a machine has an address. It names no sender: RFC 5227 2.1.1, RFC 4862 5.4.2.
 
@@ -170,7 +210,7 @@ def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: 
     message = struct.pack("!BBHI", _SOLICITATION, 0, 0, 0) + packed
     if mark:
         message += _write_option(MARK_OPTION, mark)
-    return _neighbour_message(hardware_address, _NOBODY6, _SOLICITED_NODE + packed[-3:], message)
+    return _neighbour_message(hardware_address, _NOBODY6, solicited_node(packed), message)
 
 
 def arp_request(address: IPv4Address, hardware_address: bytes, sender: IPv4Address) -> bytes:

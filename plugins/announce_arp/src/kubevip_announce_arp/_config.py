@@ -14,6 +14,9 @@ UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS = 2, 0.5
 #: off in this time. One that hangs keeps them for their lifetime, and the kernel may end that late.
 UNFENCED_TAKEOVER_SECONDS = 0.5
 
+#: In `alsoOn` this stands for every device that leads to a network outside the machine.
+EVERY_DEVICE = "*"
+
 
 class FencePolicy(enum.Enum):
     """Whether to use the kernel fence where there is one, to refuse to start without it, or to leave it out."""
@@ -90,3 +93,11 @@ class ArpConfig:
             raise ValueError(f"refresh: {self.refresh:g} s is neither 0 (never) nor at least 1 s")
         if not 10 <= self.rate <= 100_000:
             raise ValueError(f"rate: {self.rate} is not between 10 and 100000 frames a second")
+
+
+@frozen(kw_only=True)
+class ArpOptions:
+    """The announcement of one virtual IP: `announce: [address, {arp: {...}}]`."""
+
+    also_on: tuple[str, ...] = ()
+    """Further devices on which to announce the address and answer for it; `*`: all that lead to a network."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kubevip import AnnouncerProvider, Finding, Host, Outlook, Provider, hookimpl
 from kubevip.abc import Announcer
-from kubevip_announce_arp._config import AddressConfig, ArpConfig
+from kubevip_announce_arp._config import AddressConfig, ArpConfig, ArpOptions
 from kubevip_announce_arp._describe import describe_address, describe_arp
 
 
@@ -65,6 +65,7 @@ ARP = Provider(
     name="arp",
     summary="Announce virtual IPs by gratuitous ARP and neighbour advertisements",
     config=ArpConfig,
+    options=ArpOptions,
     open=open_arp,
     describe=describe_arp,
     examine=examine_arp,

@@ -17,9 +17,10 @@ from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
 from kubevip_announce_arp._arp.doubts import Doubts, PauseWatch
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
+from kubevip_announce_arp._arp.other_devices import OtherDevices
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
 from kubevip_announce_arp._arp.segment import Segment, Segments
-from kubevip_announce_arp._config import OnConflict
+from kubevip_announce_arp._config import ArpOptions, OnConflict
 from kubevip_announce_arp._netlink.devices import Devices, placed
 from kubevip_announce_arp._sizes import FEW, PER_TURN
 from kubevip_netfilter.devices import AddressEvent, Device, is_ipv6_router
@@ -83,6 +84,7 @@ class ArpAnnouncer:
                 device, self._config.rate, self._on_claim, host.keep_open, is_interested=lambda: bool(self._announced)
             ),
         )
+        self._others = OtherDevices(devices, tasks, config.rate, host.keep_open)
         self._advice: dict[IPAddress, str] = {}  # advice for addresses that can be announced all the same
         self._bursts = Bursts(self._is_wanted)
         tasks.start_soon(self._bursts.run)
@@ -115,6 +117,7 @@ class ArpAnnouncer:
     def close(self) -> None:
         """Close all sockets."""
         self._stop_listening()
+        self._others.close()
         for segment in self._segments.values():
             segment.close()
 
@@ -143,7 +146,7 @@ class ArpAnnouncer:
         :raises AnnounceError: when its device cannot be used for that.
         """
         device, vip = await self._placed(vip)
-        if not self._devices.machine().has_subnet_for(vip.address, device.name):
+        if not self._devices.machine().has_subnet_for(vip.address, device.name) and not _also_on(vip):
             self._advice[vip.address] = misplaced(await self._devices.machine_with_routes(), vip, device.name)
         segment = self._segment(vip, device)
         try:
@@ -222,12 +225,21 @@ class ArpAnnouncer:
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
             self._report_health(announced)
+            self._others.begin(vip.address, tenure, _also_on(vip), device, self._marks.own(vip.group))
             yield
         finally:
             self._timetable.remove(announced)
             announced.segment.unwatch(vip.address)
             if self._announced.get(vip.address) is announced:
                 del self._announced[vip.address]
+                self._others.end(vip.address)
+
+    def change_options(self, vip: VirtualIP) -> bool:
+        """Take an edited `alsoOn`; see `kubevip.abc.SupportsOptions`."""
+        if (announced := self._announced.get(vip.address)) is not None:
+            device, marks = announced.segment.device, self._marks.own(vip.group)
+            self._others.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
+        return not vip.address.is_link_local  # that is known here with its scope
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
         """Return the device of a virtual IP, and the virtual IP with the scope that its address has there."""
@@ -288,6 +300,7 @@ class ArpAnnouncer:
                 if announced.trouble == "":
                     _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
                 announced.trouble = f"{vip.address} cannot be announced on {segment.device.name}: {error.strerror}"
+        self._others.announce(vip.address)
         announced.schedule.sent(current_time())
 
     def _frames_of(self, vip: VirtualIP, segment: Segment) -> tuple[bytes, ...]:
@@ -316,6 +329,8 @@ class ArpAnnouncer:
             self._changed.set()
             return
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
+        if is_own and claim.address in self._others:  # two of its devices lead to one network
+            return
         if claim.marks and not is_own and self._marks.sender(announced.vip.group, claim.marks) is not Sender.STRANGER:
             self._doubts.cast(announced.tenure)  # it may be this node's successor
         before, announced.rival_name = announced.rival_name, self._name_rival(announced, claim)
@@ -353,6 +368,7 @@ class ArpAnnouncer:
             if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
+        self._others.follow_devices()
         for segment in tuple(self._segments.values()):
             led = segment.device
             if event is not None and event.ifindex != led.ifindex and event.name != led.name:
@@ -397,6 +413,10 @@ class ArpAnnouncer:
 
     def _report_health(self, announced: Announced) -> None:
         announced.report_health(self._advice.get(announced.vip.address, ""))
+
+
+def _also_on(vip: VirtualIP) -> tuple[str, ...]:
+    return next((it.also_on for it in vip.options.values() if isinstance(it, ArpOptions)), ())
 
 
 def _frames(

@@ -29,18 +29,19 @@ Instruction = tuple[int, int, int, int]
 
 
 def claims_filter(
-    ethertype: int, addresses: Collection[IPAddress], *, with_marked: bool = False
+    ethertype: int, addresses: Collection[IPAddress], *, with_marked: bool = False, by_target: bool = False
 ) -> tuple[Instruction, ...]:
     """Return a classic BPF program that passes frames of one ethertype which may claim one of `addresses`.
 
-    ARP is judged by its sender, and by its target if it has no sender (a probe). Neighbour solicitations and
-    advertisements are judged by the last four bytes of their target. `with_marked` also passes all announcements of
-    kubevip. Programs are limited: if the addresses do not fit, every frame of the ethertype passes.
+    ARP is judged by its sender, and by its target if it has no sender (a probe) or with `by_target`. Neighbour
+    solicitations and advertisements are judged by the last four bytes of their target. `with_marked` also passes all
+    announcements of kubevip. Programs are limited: if the addresses do not fit, every frame of the ethertype passes.
     """
     guard = _guard(ethertype)
     if ethertype == ETHERTYPE_ARP:
         keys = sorted({int(address) for address in addresses})
         load: list[Instruction] = [(_LOAD_WORD, 0, 0, 28), (_JUMP_IF_EQUAL, 0, 1, 0), (_LOAD_WORD, 0, 0, 38)]
+        load = load[-1:] if by_target else load
     else:
         keys = sorted({int(address) & 0xFFFFFFFF for address in addresses})
         load = [(_LOAD_WORD, 0, 0, 74)]

@@ -7,6 +7,7 @@ import logging
 import math
 import socket
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep, to_thread, wait_readable
@@ -21,7 +22,7 @@ from kubevip_announce_arp._arp.packet_socket import (
 )
 from kubevip_announce_arp._arp.schedule import TokenBucket
 from kubevip_netfilter.devices import on_link
-from kubevip_netfilter.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, read_claim
+from kubevip_netfilter.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, read_claim, read_question
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -54,6 +55,7 @@ class Segment:
     :param heard: called with every claim and every probe of a watched address by another hardware address.
     :param keep_open: as in `Host`, for the sockets: the kernel releases them slowly when a process was killed.
     :param with_marked: hear also all announcements of kubevip on other machines.
+    :param hears_questions: hear the questions for the watched addresses instead of their claims.
     :param is_interested: while it returns False, frames are dropped unread.
     """
 
@@ -65,10 +67,13 @@ class Segment:
         keep_open: Callable[[int], Callable[[], None]],
         *,
         with_marked: bool = False,
+        hears_questions: bool = False,
         is_interested: Callable[[], bool] = lambda: True,
     ) -> None:
         self.device = device
         self._with_marked, self._is_interested = with_marked, is_interested
+        self._read = read_question if hears_questions else read_claim
+        self._make_filter = partial(claims_filter, with_marked=with_marked, by_target=hears_questions)
         self._on_claim, self._keep_open = heard, keep_open
         self._let_go: list[Callable[[], None]] = []
         self.set_rate(rate)
@@ -206,7 +211,7 @@ class Segment:
             except OSError as error:  # the device went down or away; netlink reports that
                 _logger.debug("device=%s: %s", self.device.name, error)
                 return count
-            claim = read_claim(frame) if self._is_interested() else None
+            claim = self._read(frame) if self._is_interested() else None
             if claim is None or claim.hardware_address == self.device.hardware_address:
                 continue
             if claim.address.version == 6:
@@ -225,7 +230,7 @@ class Segment:
             return
         watched = self._watched[ethertype].keys()
         if len(watched) <= _FEW:
-            attach(self._sockets[ethertype], claims_filter(ethertype, watched, with_marked=self._with_marked))
+            attach(self._sockets[ethertype], self._make_filter(ethertype, watched))
             self._unsettled.discard(ethertype)
             return
         if ethertype not in self._unsettled:
@@ -242,7 +247,7 @@ class Segment:
                 await sleep(_SETTLE_SECONDS)
             for ethertype in tuple(self._unsettled):
                 self._unsettled.discard(ethertype)
-                program = claims_filter(ethertype, self._watched[ethertype].keys(), with_marked=self._with_marked)
+                program = self._make_filter(ethertype, self._watched[ethertype].keys())
                 try:
                     attach(self._sockets[ethertype], program)
                 except OSError as error:  # more than that is heard then

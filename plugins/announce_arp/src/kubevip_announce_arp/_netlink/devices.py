@@ -24,7 +24,7 @@ from kubevip_netfilter.machine import make_machine
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from kubevip import IPAddress, VirtualIP
 
@@ -145,6 +145,10 @@ class Devices:
         else:
             self._links[event.ifindex] = event
         return True
+
+    def all(self) -> Iterable[Device]:
+        """Return all devices."""
+        return self._links.values()
 
     def device(self, index: int) -> Device | None:
         """Return the device of that index."""

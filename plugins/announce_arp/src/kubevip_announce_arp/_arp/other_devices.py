@@ -1,0 +1,146 @@
+"""Announces an address, and answers for it, on devices that do not have it: the option `alsoOn`.
+
+The kernel answers NDP only on the address's own device, and so it does ARP with `arp_ignore=1`. Here this process
+answers instead, and only within the tenure: one that hangs is silent without a fence.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import struct
+from contextlib import suppress
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from kubevip_announce_arp._arp.segment import Segment, Segments
+from kubevip_announce_arp._config import EVERY_DEVICE
+from kubevip_netfilter.devices import is_ipv6_router
+from kubevip_netfilter.frames import announcement, answer, solicited_node
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from anyio.abc import TaskGroup
+
+    from kubevip import IPAddress, Tenure
+    from kubevip_announce_arp._netlink.devices import Devices
+    from kubevip_netfilter.devices import Device
+    from kubevip_netfilter.frames import Claim
+
+_logger = logging.getLogger("kubevip.arp")
+
+#: Devices that lead to containers, virtual machines or an overlay, by kind and by the beginning of their name.
+_INNER_KINDS = ("dummy", "vxlan", "geneve", "tun", "netkit")
+_INNER_NAMES = ("veth", "cali", "lxc", "cilium", "cni", "cbr", "docker", "podman", "virbr", "flannel", "kube-")
+
+
+@define(eq=False)
+class _Held:
+    """An address in a tenure. `listener` keeps an IPv6 address in the multicast group where neighbours ask for it."""
+
+    address: IPAddress
+    tenure: Tenure
+    names: tuple[str, ...]
+    own_index: int
+    marks: Sequence[bytes]
+    devices: tuple[Device, ...] = ()
+    segments: list[Segment] = field(factory=list[Segment])
+    listener: socket.socket | None = None
+
+
+class OtherDevices:
+    """The further devices of all announced addresses.
+
+    :param tasks: the instance's task group, which reads the sockets.
+    :param keep_open: as in `Host`.
+    """
+
+    def __init__(
+        self, devices: Devices, tasks: TaskGroup, rate: float, keep_open: Callable[[int], Callable[[], None]]
+    ) -> None:
+        self._devices = devices
+        self._held: dict[IPAddress, _Held] = {}
+        self._segments = Segments(
+            tasks, lambda it: Segment(it, rate, partial(self._answer, it.ifindex), keep_open, hears_questions=True)
+        )
+
+    def __contains__(self, address: IPAddress) -> bool:
+        return address in self._held
+
+    def close(self) -> None:
+        """Close all sockets."""
+        for segment in self._segments.values():
+            segment.close()
+
+    def begin(
+        self, address: IPAddress, tenure: Tenure, names: tuple[str, ...], own: Device, marks: Sequence[bytes]
+    ) -> None:
+        """Announce an address on these devices but its `own`, and answer for it there until `end` or another call."""
+        self.end(address)
+        if names:
+            held = self._held[address] = _Held(address, tenure, names, own.ifindex, marks)
+            self._move(held, self._find(names))
+
+    def end(self, address: IPAddress) -> None:
+        """Stop answering for an address."""
+        if (held := self._held.pop(address, None)) is not None:
+            self._move(held, ())
+
+    def announce(self, address: IPAddress) -> None:
+        """Announce an address once more on its further devices, if it has any."""
+        if (held := self._held.get(address)) is None:
+            return
+        for segment in held.segments:
+            device = segment.device
+            is_router = address.version == 6 and is_ipv6_router(device.name)
+            for frame in announcement(address, device.hardware_address, is_router=is_router, marks=held.marks):
+                _send(held, segment, frame)
+
+    def follow_devices(self) -> None:
+        """Begin on the devices that have come or begun to work, and end on the others."""
+        find = cache(self._find)
+        for held in self._held.values():
+            if (devices := find(held.names)) != held.devices:
+                self._move(held, devices)
+
+    def _find(self, names: tuple[str, ...]) -> tuple[Device, ...]:
+        working = (it for it in self._devices.all() if not it.trouble and not it.unfit_for_arp)
+        return tuple(it for it in working if it.name in names or (EVERY_DEVICE in names and _leads_outside(it)))
+
+    def _move(self, held: _Held, devices: tuple[Device, ...]) -> None:
+        address = held.address
+        while held.segments:
+            held.segments.pop().unwatch(address)
+        if held.listener is not None:
+            held.listener.close()
+        held.devices, held.listener = devices, None
+        for device in (it for it in devices if it.ifindex != held.own_index):
+            try:
+                (segment := self._segments.opened(device)).watch(address)
+                held.segments.append(segment)
+                if address.version == 6:  # else the network card, or a switch that reads MLD, drops the questions
+                    held.listener = held.listener or socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+                    group = solicited_node(address.packed) + struct.pack("=I", device.ifindex)
+                    held.listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, group)
+            except OSError as error:  # the device has gone meanwhile, or has no IPv6
+                _logger.debug("no answers address=%s device=%s: %s", address, device.name, error)
+        self.announce(address)
+
+    def _answer(self, index: int, question: Claim) -> None:
+        held, segment = self._held.get(question.address), self._segments.get(index)
+        if held is not None and segment is not None:
+            is_router = question.address.version == 6 and is_ipv6_router(segment.device.name)
+            _send(held, segment, answer(question, segment.device.hardware_address, is_router=is_router))
+
+
+def _leads_outside(device: Device) -> bool:
+    return not (device.master or device.kind in _INNER_KINDS or device.name.startswith(_INNER_NAMES))
+
+
+def _send(held: _Held, segment: Segment, frame: bytes) -> None:
+    if held.tenure.remaining_seconds > 0:
+        with suppress(OSError):  # the device went down, and an event says when it is back
+            segment.send(held.address, frame)
