@@ -283,6 +283,10 @@ announcers:
   at: announcers.arp
   start: {/virtualIPs.0.announce: [address, arp, bgp], count: 3}
   edits: {count: 2, interval: 2s, refresh: 30s, onConflict: ignore, rate: 10000}
+- of: announcer arp options
+  at: virtualIPs.0.announce.1.arp
+  start: {/virtualIPs.0.announce: [address, {arp: {}}, bgp]}
+  edits: {alsoOn: ["*"]}
 - of: announcer address
   at: announcers.address
   edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, fence: "off"}
@@ -471,7 +475,7 @@ others:
     rules.0.denied: [198.51.100.128/25]
     rules.0.internal: true
     cluster: [10.244.0.0/16]
-- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}}}
+- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, devices: {192.0.2.7: [e0]}}}
 - {of: source file, at: sources.more, start: {type: file, path: $more}, edits: {path: $more2}}
 - of: source dhcp
   at: sources.dhcp

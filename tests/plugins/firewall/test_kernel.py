@@ -135,3 +135,27 @@ def test_kernel_translates_and_filters_as_configured(at):
 def test_agents_refuse_a_bad_section(kind, data, words):
     with pytest.raises(ConfigError, match=words):
         structure(Section(provider="it", data=data), kind)
+
+
+@pytest.mark.netns
+def test_kernel_answers_arp_only_on_the_listed_devices(tmp_path):
+    def body():
+        with open_network() as network:
+            node, server, _ = wire(network, FOUR)
+            many = {str(ip_address(FOUR["vip"]) + 1000 + it): ["v0"] for it in range(1000)}
+
+            def is_answered(devices):
+                agent = install(node, _rules.port_filter_table, PortFilterConfig, **opened, devices=devices)
+                with node.entered():
+                    assert agent._renew()
+                run(server, "ip", "neighbour", "flush", "all")
+                return seen_as(server, node, FOUR["vip"], 80, 10.0 if devices.get(FOUR["vip"]) != ["v0"] else 0.3)
+
+            opened = {"open": {FOUR["vip"]: ["tcp/80"]}}
+            seen = [is_answered({FOUR["vip"]: it, **many}) for it in (["v0", DEVICE], ["v0"])]
+            run(node, "sh", "-c", f"nft list ruleset >{tmp_path}/saved; nft flush ruleset; nft -f {tmp_path}/saved")
+            run(server, "ip", "neighbour", "flush", "all")
+            seen += [seen_as(server, node, FOUR["vip"], 80), is_answered({})]
+            return [*map(bool, seen), looking.output(node, "nft", "list", "tables", "arp")]
+
+    assert sandbox.call(body) == [True, False, True, True, ""]

@@ -12,7 +12,7 @@ from kubevip import Health, Latest
 from kubevip.errors import AgentError
 from kubevip_firewall import _rules
 from kubevip_netfilter import nftables
-from kubevip_netfilter.nftables import INET
+from kubevip_netfilter.nftables import ARP, INET
 from kubevip_netfilter.nftables_sender import OrderSocket, new_secret
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
@@ -38,10 +38,10 @@ def table_name(agent: str, instance: str) -> str:
 
 
 def remove_table(table: str) -> bool:
-    """Remove a table; return whether there was one. A machine without nf_tables has none. Blocks."""
+    """Remove the tables of a name; return whether there was one. A machine without nf_tables has none. Blocks."""
     with suppress(OSError), NftablesSocket() as netlink:
-        if netlink.has_table(INET, table):
-            netlink.commit(nftables.remove_table(INET, table))
+        if families := [it for it in (INET, ARP) if netlink.has_table(it, table)]:
+            netlink.commit(change for family in families for change in nftables.remove_table(family, table))
             return True
     return False
 
@@ -104,7 +104,10 @@ class TableAgent(Generic[ConfigT]):
                 self._sockets = WriterSocket(self._table), OrderSocket(INET)
             (netlink, orders), secret = self._sockets, new_secret()
             orders.use(secret)
-            netlink.install([INET], [*changes, *_rules.take_orders(self._table, secret)])
+            families = sorted({it.family for it in changes})
+            needless = ARP not in families and netlink.has_table(ARP, self._table)
+            removal = nftables.remove_table(ARP, self._table) if needless else []
+            netlink.install(families, [*removal, *changes, *_rules.take_orders(self._table, secret)])
             self._sizes = _rules.sizes_of(changes)
         except OSError as error:
             raise AgentError(

@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from attrs import field, frozen
 
 from kubevip import IPAddress
 
 _TRANSPORTS = {"tcp": 6, "udp": 17, "sctp": 132}
+#: IFNAMSIZ: a name and the zero behind it.
+DEVICE_NAME_BYTES = 16
 
 
 @lru_cache(maxsize=4096)
@@ -74,3 +76,10 @@ class PortFilterConfig:
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
     """The open ports of each address, written as tcp/443. Other new connections to the address are dropped."""
+    devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
+    """The only devices on which the kernel answers ARP for each address; by itself it does on all."""
+
+    def __attrs_post_init__(self) -> None:
+        for name in {name for names in self.devices.values() for name in names}:
+            if not 0 < len(name.encode()) < DEVICE_NAME_BYTES:
+                raise ValueError(f'devices: expected the name of a network device, got "{name[:40]}"')

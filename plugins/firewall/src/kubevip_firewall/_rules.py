@@ -1,8 +1,9 @@
 """The contents of the agents' tables, as changes of nf_tables. Pure.
 
-Every table has the set `alive` with one element that times out. Its rules have no effect without that element, so the
-table of a process that was killed or hangs does no harm for long, and neither does a saved copy. An order renews the
-element without a transaction (`kubevip_netfilter.nftables_orders`).
+Every table of the family `inet` has the set `alive` with one element that times out. Its rules have no effect without
+that element, so the table of a process that was killed or hangs does no harm for long, and neither does a saved copy.
+An order renews the element without a transaction (`kubevip_netfilter.nftables_orders`). The table of the family `arp`
+needs no such set: it only keeps the kernel from answering for addresses that go with the process.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from kubevip_firewall._config import read_port
+from kubevip_firewall._config import DEVICE_NAME_BYTES, read_port
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
@@ -20,8 +21,8 @@ from kubevip_netfilter.nftables_orders import is_order
 from kubevip_netfilter.translation import FAMILIES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from ipaddress import IPv4Network, IPv6Network
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
     from kubevip import IPAddress
     from kubevip_firewall._config import EgressConfig, EgressRule, PortFilterConfig
@@ -37,6 +38,8 @@ _ORDERS_PRIORITY = -400
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
 _EGRESS_PRIORITY = 90
 _TYPE_TRANSPORT, _TYPE_PORT = 12, 13
+_ARP_INPUT, _META_IIFNAME = 0, 6
+_ARP_REQUEST, _ARP_OPERATION, _ARP_TARGET = b"\0\1", 6, 24  # offsets for Ethernet and IPv4 (RFC 826)
 _ALIVE = struct.pack("=I", 1)
 
 
@@ -75,9 +78,9 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     """Return the changes that fill the table of the agent `port-filter`; none if it has no addresses."""
-    if not config.open:
+    if not config.open and not config.devices:
         return []
-    changes, rules = _begin(table), list[bytes]()
+    changes, rules = _begin(table) + _arp_table(table, config.devices), list[bytes]()
     for version, (_, size, address_kind, _, destination) in FAMILIES.items():
         opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
         keys = {
@@ -95,6 +98,23 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
         # New connections only: neighbour discovery and the errors of ICMP pass.
         rules.append(to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
     return changes + _hooked(table, rules, nft.hook("filter", _INPUT, 0))
+
+
+def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> list[Change]:
+    """Return the changes that drop ARP requests on other devices; addresses with the same devices share a set."""
+    by_devices: dict[tuple[str, ...], list[bytes]] = {}
+    for address, names in devices.items():
+        by_devices.setdefault(names, []).append(address.packed)
+    changes, rules = list["Change"](), [sets.ACCEPT_IN_A_COPY]
+    for number, (names, addresses) in enumerate(by_devices.items()):
+        changes += _set(table, f"addresses{number}", FAMILIES[4].kind, 4, addresses, family=nft.ARP)
+        asks = nft.load(nft.NETWORK, _ARP_OPERATION, 2) + nft.equals(_ARP_REQUEST)
+        asks += nft.load(nft.NETWORK, _ARP_TARGET, 4) + nft.is_in(f"addresses{number}")
+        for name in names:
+            is_named = nft.meta_is(_META_IIFNAME, name.encode().ljust(DEVICE_NAME_BYTES, b"\0"))
+            rules.append(asks + is_named + nft.verdict(nft.ACCEPT))
+        rules.append(asks + nft.verdict(nft.DROP))
+    return changes and changes + nft.add_chain(nft.ARP, table, "input", rules, nft.hook("filter", _ARP_INPUT, 0))
 
 
 def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
@@ -148,7 +168,15 @@ def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
 
 
 def _set(
-    table: str, name: str, kind: int, size: int, keys: Sequence[bytes], flags: int = 0, more: bytes = b""
+    table: str,
+    name: str,
+    kind: int,
+    size: int,
+    keys: Sequence[bytes],
+    flags: int = 0,
+    more: bytes = b"",
+    *,
+    family: int = nft.INET,
 ) -> list[Change]:
-    elements = nft.change_elements(nft.NEWSETELEM, nft.INET, table, name, [nft.element(key) for key in keys])
-    return [sets.add_set(nft.INET, table, name, kind, size, flags, more), *elements]
+    elements = nft.change_elements(nft.NEWSETELEM, family, table, name, [nft.element(key) for key in keys])
+    return [sets.add_set(family, table, name, kind, size, flags, more), *elements]
