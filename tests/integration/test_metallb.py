@@ -52,7 +52,7 @@ def arrive(folder, is_fake, network, plan, kubectl):
         kubectl,
         pool("auto", f"{SHARED}-{NEW}"),
         *(pool(name, f"{it}/32", autoAssign=False) for name, it in (("manual", MANUAL), ("silent", SILENT))),
-        make("L2Advertisement", "all", ipAddressPools=["auto"], preferredNodeSelectors=[{"weight": 1}]),
+        make("L2Advertisement", "all", ipAddressPools=["auto"], futureField=1),
         make("L2Advertisement", "edge", ipAddressPools=["manual"], nodeSelectors=selecting(edge="yes")),
     )
     kubectl.create(SERVICES, "shop", service("a-new", ("http", 80), type="LoadBalancer"))
@@ -98,7 +98,7 @@ def test_services_keep_their_addresses_and_objects_count(tmp_path, is_fake):
             seen["shared"] = len(eventually(lambda: holders(SHARED), "a holder"))
             seen["manual"] = eventually(lambda: holders(MANUAL), "a selected holder")
             seen["silent"] = ask_for(kubectl, "silent"), holders(SILENT)
-            eventually(lambda: kubectl.told("Ignored", "preferredNodeSelectors"), "an Event")
+            eventually(lambda: kubectl.told("Ignored", "futureField"), "an Event")
             seen["trouble"] = [line for it in subject.daemons.values() for line in it.last_lines(1000) if bad(line)]
             if not Bird.why_missing():
                 nodes = [str(lab.network.hosts[it].address) for it in lab.nodes]

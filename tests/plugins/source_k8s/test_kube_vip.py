@@ -129,7 +129,7 @@ async def test_port_filter_gets_the_ports_of_all_sharers():
         cluster_with(service(), service("www", ports=port(81)), unfiltered), only_service_ports=True
     ) as source:
         await source.until(lambda: sorted(source.addresses) == [A, B])
-        assert section(source, "port-filter") == {"open": {A: ["tcp/80", "tcp/81", "udp/68"]}}
+        assert section(source, "port-filter")["open"] == {A: ["tcp/80", "tcp/81", "udp/68"]}
 
 
 def vips(source):
@@ -196,7 +196,7 @@ async def test_service_shares_the_address_of_the_control_plane(share):
         await sleep(5)
         source.status.set(Snapshot(vips=[VipStatus(name="api", address=ip_address(A), group="api")]))
         await sleep(5)
-        assert (source.addresses, section(source, "port-filter")) == ([], {"open": {}})
+        assert (source.addresses, section(source, "port-filter")["open"]) == ([], {})
         assert [len(ingress_addresses(stored(cluster, it))) for it in ("web", "greedy")] == [1, 0]
         assert "already uses port 6443/TCP" in source.source.status()["problems"][0]
 

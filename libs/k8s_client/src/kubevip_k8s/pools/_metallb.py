@@ -79,12 +79,16 @@ class MetalLB:
             *self._read_all("L2Advertisement", self._read_layer_2).values(),
             *self._read_all("BGPAdvertisement", self._read_bgp).values(),
         ]
+        for found in self._of_kind("ConfigMap"):
+            if _name(found) == "bgpextras":
+                message = "has no effect in kubevip, which runs no FRR and takes no routes from its peers"
+                problems.append(self._places_of(found).problem(message, severity=Severity.WARNING))
         self.pools: list[tuple[Pool, Places]] = []
         for found in self._of_kind("IPAddressPool"):
             if (pool := pools.get(_name(found))) is None:
                 continue
             own, places = tuple(it for names, it in advertisements if pool.key in names), self._places_of(found)
-            self.pools.append((evolve(pool, advertisements=own), places))
+            self.pools.append((evolve(pool, advertisements=own, is_of_metallb=True), places))
             if not own:
                 message = "no L2Advertisement or BGPAdvertisement covers this pool, so no node announces its addresses"
                 problems.append(places.problem(message, severity=Severity.WARNING))
@@ -145,7 +149,10 @@ class MetalLB:
 
     def _read_layer_2(self, name: str, spec: Spec) -> tuple[set[str], Advertisement]:
         services = spec.selectors("serviceSelectors")
-        return self._read_covered(spec), evolve(read_nodes_and_interfaces(spec), services=services)
+        preferred = tuple(
+            (it.number("weight", 1, 100), it.selector("preference")) for it in spec.inners("preferredNodeSelectors")
+        )
+        return self._read_covered(spec), evolve(read_nodes_and_interfaces(spec), services=services, preferred=preferred)
 
     def _read_bgp(self, name: str, spec: Spec) -> tuple[set[str], Advertisement]:
         route, known = read_route(spec, self._aliases), {it.name for it in self.peers}

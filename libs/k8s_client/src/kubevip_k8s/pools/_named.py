@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_k8s.options import INTERFACE_NAME
 from kubevip_k8s.pools._pools import Advertisement, Audience, Pool
-from kubevip_k8s.pools._ranges import merged, read_network, read_range
+from kubevip_k8s.pools._ranges import merged, read_network, read_range, singles_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -36,7 +36,7 @@ def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str,
         priority=allocation.number("priority", 0, 2**63),
     )
     found = tuple(merged(ranges))
-    return Pool(key=name, ranges=found, usable=found, audience=audience)
+    return Pool(key=name, ranges=found, usable=found, audience=audience, singles=singles_of(ranges))
 
 
 def _read_addresses(text: str) -> AddressRange:

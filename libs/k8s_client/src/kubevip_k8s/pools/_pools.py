@@ -33,13 +33,15 @@ class Route:
 class Advertisement:
     """The `nodes` that announce the addresses of `services`: by a `route`, else by the source's own announcers.
 
-    `interfaces` are the devices to choose from; none: any.
+    `interfaces` are the devices to announce on; none: any. Of the nodes, one comes first that has the highest sum of
+    the weights of the `preferred` selectors that it matches.
     """
 
     nodes: Selectors = field(factory=Selectors)
     services: Selectors = field(factory=Selectors)
     interfaces: tuple[str, ...] = ()
     route: Route | None = None
+    preferred: tuple[tuple[int, Selectors], ...] = ()
 
 
 @frozen(kw_only=True)
@@ -81,7 +83,8 @@ class Pool:
     `ranges` are the addresses that belong to it, and `usable` those that Services may have, which are fewer where the
     ends of networks are skipped. Both are in ascending order, IPv4 first, and without overlaps. A pool of which nothing
     could be read has none, so that a typing error gives no Service an address of another pool. Without `advertisements`
-    no node announces its addresses.
+    no node announces its addresses. `singles` are the addresses that are written alone, which may be a node's own.
+    `is_of_metallb`: the pool is an IPAddressPool.
     """
 
     key: str
@@ -89,6 +92,8 @@ class Pool:
     usable: tuple[AddressRange, ...]
     audience: Audience | None = None
     advertisements: tuple[Advertisement, ...] = (Advertisement(),)
+    singles: frozenset[IPAddress] = frozenset()
+    is_of_metallb: bool = False
 
     @property
     def namespace(self) -> str:
@@ -130,6 +135,11 @@ class Pools:
     def _sort_named(self) -> tuple[tuple[Pool, Audience], ...]:
         named = [(pool, pool.audience) for pool in self.pools.values() if pool.audience is not None]
         return tuple(sorted(named, key=lambda it: (not it[1].priority, it[1].priority, it[0].key)))
+
+    @property
+    def singles(self) -> frozenset[IPAddress]:
+        """The addresses that any pool writes alone."""
+        return frozenset(address for pool in self.pools.values() for address in pool.singles)
 
     def pool_of(self, namespace: str) -> Pool | None:
         """Return the pool that the keys `cidr-...` and `range-...` give to a namespace; None: there is none."""

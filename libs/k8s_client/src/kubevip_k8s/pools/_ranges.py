@@ -128,3 +128,8 @@ def merged(ranges: Iterable[AddressRange]) -> Iterator[AddressRange]:
         last = found
     if last is not None:
         yield last
+
+
+def singles_of(ranges: Iterable[AddressRange]) -> frozenset[IPAddress]:
+    """Return the addresses that are ranges by themselves."""
+    return frozenset(it.first for it in ranges if it.size == 1)

@@ -15,7 +15,7 @@ from kubevip_k8s.pools._legacy import load_yaml
 from kubevip_k8s.pools._metallb import MetalLB, owner_of
 from kubevip_k8s.pools._named import read_interface, read_named_pool, read_nodes_and_interfaces
 from kubevip_k8s.pools._pools import Pool, Pools, keys_of
-from kubevip_k8s.pools._ranges import AddressRange, merged, read_network, read_range
+from kubevip_k8s.pools._ranges import AddressRange, merged, read_network, read_range, singles_of
 from kubevip_k8s.pools._spec import InvalidField, LastValid, Spec
 
 if TYPE_CHECKING:
@@ -185,7 +185,7 @@ class _Reader:
         if not self._texts[key].strip(", "):
             self._problem(key, "names no addresses, so its Services get none: fill it, or remove the key")
         usable = (found.without_ends() for found in ranges) if is_network and skips_ends else ranges
-        return Pool(key=key, ranges=tuple(merged(ranges)), usable=tuple(merged(usable)))
+        return Pool(key=key, ranges=tuple(merged(ranges)), usable=tuple(merged(usable)), singles=singles_of(ranges))
 
     def _used(self, pools: Mapping[str, Pool]) -> Mapping[str, Pool]:
         """Return the pools that a namespace has, and warn of the rest."""

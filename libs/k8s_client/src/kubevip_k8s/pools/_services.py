@@ -20,6 +20,9 @@ ALLOCATED = "kubevip.io/Allocated"
 #: A node adds this condition when another machine answers for allocated addresses, which its message lists. The cloud
 #: provider then gives the Service others, and removes the condition.
 IN_USE = "kubevip.io/AddressInUse"
+#: The cloud provider adds this condition for allocated addresses that are nodes' own, which its message lists. No
+#: node raises, announces or filters them.
+OF_NODES = "kubevip.io/NodeAddress"
 #: The agent `dhcp` writes this condition. While it is "True" its message is the lease as JSON; else it says why there
 #: is none.
 LEASED = "kubevip.io/Leased"

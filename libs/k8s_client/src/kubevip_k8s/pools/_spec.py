@@ -98,6 +98,12 @@ class Spec:
         self._inner.append(Spec(self._values.get(name), self._places, (*self._path, name), self._problems))
         return self._inner[-1]
 
+    def inners(self, name: str) -> list[Spec]:
+        """Return the mappings in a list."""
+        found = [Spec(it, self._places, (*self._path, name), self._problems) for it in self.items(name)]
+        self._inner += found
+        return found
+
     def text(self, name: str) -> str:
         """Return a text; "" if the field is absent."""
         return self._get(name, "", "a text")
@@ -130,6 +136,10 @@ class Spec:
             return read(value)
         except ValueError as error:
             raise self.refuse(name, str(error)) from None
+
+    def selector(self, name: str) -> Selectors:
+        """Return one label selector; an absent one selects all."""
+        return Selectors((self.convert(name, self._get(name, dict[str, object](), "a selector"), read_selector),))
 
     def selectors(self, name: str) -> Selectors:
         """Return a list of label selectors."""

@@ -8,7 +8,9 @@ these, first on Services that have or ask for an address, then on the others, th
 - A requested address is given or refused. While it is refused the Service keeps its current address; a Service without
   one gets no other.
 - A Service that asks for another pool moves there when that pool has room.
-- Each family that a Service wants gets an address. `RequireDualStack` gets both or none.
+- Each family that a Service wants gets an address, of one pool if possible. `RequireDualStack` gets both or none.
+  `PreferDualStack` gets no second address of another pool than MetalLB's that gave the first.
+- No Service gets a node's own address, unless a pool writes that address alone.
 - An address is free again once the cluster shows that no Service has it; the decision alone does not free it.
 """
 
@@ -43,7 +45,7 @@ class Outcome:
     """The addresses that a Service should have.
 
     `problem` says why they differ from its request, and `is_new_problem` whether that is new; `interface` is the
-    device that its pool is for, "" for any.
+    device that its pool is for, "" for any. `of_nodes` are those of the addresses that are nodes' own.
     """
 
     claim: Claim
@@ -51,6 +53,7 @@ class Outcome:
     problem: str = ""
     is_new_problem: bool = False
     interface: str = ""
+    of_nodes: tuple[IPAddress, ...] = ()
 
 
 class Allocator:
@@ -72,6 +75,7 @@ class Allocator:
         self._early = dict(reserved or {})
         self._reserved: dict[Key, tuple[IPAddress, ...]] = {}
         self._nodes: dict[str, frozenset[IPAddress]] = {}
+        self._singles = _NONE
         self._skipped: dict[IPAddress, float] = {}
         self._due: list[tuple[bool, tuple[str, Key], Key]] = []
         self._marked: set[Key] = set()
@@ -98,16 +102,22 @@ class Allocator:
         """Set the pools; Services keep their addresses."""
         if pools == self.pools:
             return
-        self.pools = pools
+        self.pools, before, self._singles = pools, self._singles, pools.singles
+        for name, addresses in self._nodes.items():
+            self._guard(name, addresses - before, addresses - self._singles)
         self.holdings.space.set_order(is_descending=pools.is_descending)
         for key in self.claims:
             self._mark(key)
 
     def set_node(self, name: str, addresses: Iterable[IPAddress]) -> None:
-        """Set the addresses that a node has itself; none: the node is gone. No Service gets one of them."""
+        """Set the addresses that a node has itself; none: the node is gone."""
         before, now = self._nodes.pop(name, _NONE), frozenset(addresses)
         if now:
             self._nodes[name] = now
+        self._guard(name, before - self._singles, now - self._singles)
+
+    def _guard(self, name: str, before: frozenset[IPAddress], now: frozenset[IPAddress]) -> None:
+        """Change the addresses that no Service gets because a node has them."""
         for address in now - before:
             self.holdings.add_other(address, f"node {name}")
         for address in before - now:
@@ -247,10 +257,20 @@ class Allocator:
             self.problems[key] = problem
         else:
             self.problems.pop(key, None)
-        interface = self.pools.interface_of(key[0])
         return Outcome(
-            claim=claim, addresses=addresses, problem=problem, is_new_problem=is_new_problem, interface=interface
+            claim=claim,
+            addresses=addresses,
+            problem=problem,
+            is_new_problem=is_new_problem,
+            interface=self.pools.interface_of(key[0]),
+            of_nodes=tuple(it for it in addresses if self._is_of_node(claim, it)),
         )
+
+    def _is_of_node(self, claim: Claim, address: IPAddress) -> bool:
+        """Return whether a node had the address when it was given: later a kubelet may report a virtual IP."""
+        if address in claim.given:
+            return address in claim.of_nodes
+        return address in self._singles and any(address in it for it in self._nodes.values())
 
     def _decide(self, claim: Claim) -> tuple[tuple[IPAddress, ...], str]:
         current = tuple(address for address in self.addresses_of(claim.key) if not self.why_lost(claim, address))
@@ -342,7 +362,11 @@ class Allocator:
     def _complete(self, claim: Claim, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
         """Add an address of each missing family; return the Service's addresses, and the reason if one is lacking."""
         pools, found, lack = self._pools_for(claim, is_asking=False), list(current), ""
+        if len(claim.versions) > 1 and not current:
+            pools.sort(key=lambda pool: self._rank_for_both(claim, pool))
         for version in self._missing(claim, current, pools):
+            if own := [it for it in pools if it.is_of_metallb and not claim.needs_all and any(map(it.offers, found))]:
+                pools = own
             pools.sort(key=lambda pool: not any(map(pool.offers, found)))  # both families of one pool, if it has them
             free = (self._free(claim, it, version) for it in pools)
             if (address := next((it for it in free if it is not None), None)) is not None:
@@ -355,6 +379,11 @@ class Allocator:
             return current, lack
         order = {version: at for at, version in enumerate(claim.versions)}
         return tuple(sorted(found, key=lambda address: order.get(address.version, 0))), "" if found else lack
+
+    def _rank_for_both(self, claim: Claim, pool: Pool) -> tuple[bool, bool]:
+        """Return a sort key: reserved pools stay first, and among equals those come first that have both families."""
+        is_common = pool.audience is not None and pool.audience.is_everybody
+        return is_common, any(self._free(claim, pool, version) is None for version in claim.versions)
 
     def _missing(self, claim: Claim, current: tuple[IPAddress, ...], pools: list[Pool]) -> Iterator[int]:
         has = {address.version for address in current}

@@ -22,6 +22,7 @@ from kubevip_k8s.pools import (
     ASKED_POOL,
     BY_DHCP,
     IN_USE,
+    OF_NODES,
     SHARING_KEY,
     allocated_addresses,
     condition_of,
@@ -83,8 +84,8 @@ class Claim:
 
     `given` are those that it has been given. Until then, `inherited` are those that another load balancer left in its
     status, which it keeps; and `before` those in the list of its namespace, which it gets again if it can.
-    `in_use` are given addresses that another machine answers for. `elsewhere` are those that another load balancer
-    serves for it, and `external` its `externalIPs`.
+    `in_use` are given addresses that another machine answers for, and `of_nodes` those that are nodes' own.
+    `elsewhere` are those that another load balancer serves for it, and `external` its `externalIPs`.
 
     The other fields are needed to write: the version of the object, and its current values. `written` are the
     annotations and finalizers that kubevip alone wrote.
@@ -111,6 +112,7 @@ class Claim:
     inherited: tuple[IPAddress, ...] = ()
     before: tuple[IPAddress, ...] = ()
     in_use: tuple[IPAddress, ...] = ()
+    of_nodes: tuple[IPAddress, ...] = ()
     elsewhere: tuple[IPAddress, ...] = ()
     external: tuple[IPAddress, ...] = ()
     annotation: str = ""
@@ -192,6 +194,7 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         given=given,
         inherited=inherited,
         in_use=tuple(address for address in in_use if address in given and address not in shown),
+        of_nodes=tuple(read_addresses(as_text(condition_of(service, OF_NODES).get("message")).split(","))),
         elsewhere=() if is_ours or given else shown,
         external=tuple(read_addresses(texts(spec, "externalIPs")[:MOST_ADDRESSES])),
         annotation=annotation,

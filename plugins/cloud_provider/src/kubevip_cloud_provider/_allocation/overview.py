@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
+from kubevip.status import list_some
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -52,7 +54,7 @@ class Overview:
 
     `outside` are addresses that were given and are in no pool any more; `others` those of the pools that a node or
     another load balancer has, with that user; `waiting` the Services without an address, and why; `changes` the
-    addresses that a cloud provider would take away.
+    addresses that a cloud provider would take away; `differences` what MetalLB does otherwise with these objects.
     """
 
     pools: tuple[PoolUse, ...]
@@ -61,6 +63,7 @@ class Overview:
     waiting: tuple[tuple[Claim, str], ...] = ()
     changes: tuple[Renumbering, ...] = ()
     problems: tuple[str, ...] = field(default=())
+    differences: tuple[str, ...] = ()
 
 
 def overview(allocator: Allocator) -> Overview:
@@ -93,6 +96,7 @@ def overview(allocator: Allocator) -> Overview:
         waiting=tuple(_waiting(claims)),
         changes=tuple(_changes(allocator)),
         problems=tuple(map(str, allocator.pools.problems)),
+        differences=tuple(_differences(allocator, claims)),
     )
 
 
@@ -104,6 +108,24 @@ def _changes(allocator: Allocator) -> Iterator[Renumbering]:
             asked = "pool" if claim.pool and not claim.asked else "address"
             reason = allocator.why_lost(claim, lost[0]) or f"the Service asks for another {asked}"
             yield Renumbering(claim=claim, addresses=outcome.addresses, reason=reason)
+
+
+def _differences(allocator: Allocator, claims: list[Claim]) -> Iterator[str]:
+    """Yield the "Differences" of docs/from-metallb.md that concern this cluster."""
+    if not (pools := [it for it in allocator.pools.pools.values() if it.is_of_metallb]):
+        return
+    yield "kubevip writes no status of MetalLB's objects, and its metrics have other names"
+    if served := [it for it in claims if it.is_served and it.current]:
+        yield "a Service keeps its address when its pool shrinks or goes; name another pool or address to move it"
+    if sharers := [it.name for it in served if any(len(allocator.holdings.services(own)) > 1 for own in it.current)]:
+        yield f"these go on sharing when their key, policy or selector changes: {list_some(sharers)}"
+    if halves := [it.name for it in served if len(it.current) < len(it.versions)]:
+        yield f"these keep their one address if they turn to RequireDualStack: {list_some(halves)}"
+    advertisements = [it for pool in pools for it in pool.advertisements]
+    if any(it.route is None for it in advertisements):
+        yield "an address does not return to a node that is back, unless preferredNodeSelectors ask for that"
+    if any(it.route is not None for it in advertisements):
+        yield "a node that is cordoned or has NetworkUnavailable announces its routes as the last choice"
 
 
 def _has(pool: Pool, address: IPAddress) -> bool:

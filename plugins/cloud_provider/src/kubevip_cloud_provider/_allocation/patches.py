@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE, show_addresses
 from kubevip_k8s.options import POOL_INTERFACE
-from kubevip_k8s.pools import ALLOCATED, IN_USE
+from kubevip_k8s.pools import ALLOCATED, IN_USE, OF_NODES
 
 if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.allocator import Outcome
@@ -76,7 +76,7 @@ def _finalizers(outcome: Outcome) -> tuple[str, ...]:
 def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:
     """Return the conditions that a Service should have. A new allocation answers the condition `IN_USE`."""
     claim, before = outcome.claim, outcome.claim.condition
-    others = tuple(it for it in claim.conditions if it.get("type") not in (ALLOCATED, IN_USE))
+    others = tuple(it for it in claim.conditions if it.get("type") not in (ALLOCATED, IN_USE, OF_NODES))
     if not claim.is_served:
         return others
     status, reason = ("True", "Allocated") if outcome.addresses else ("False", "Pending")
@@ -85,4 +85,5 @@ def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:
         return claim.conditions
     since = (before.get("status") == status and before.get("lastTransitionTime")) or now
     own = {"type": ALLOCATED, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}
-    return (*others, own)
+    of_nodes = {**own, "type": OF_NODES, "reason": "NodeAddress", "message": show_addresses(outcome.of_nodes)}
+    return (*others, own, of_nodes) if outcome.of_nodes else (*others, own)

@@ -140,6 +140,7 @@ def as_json(found: Overview) -> dict[str, object]:
             for it in found.changes
         ],
         "problems": list(found.problems),
+        "differences": list(found.differences),
     }
 
 
@@ -183,6 +184,9 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
     if found.problems:
         yield ""
         yield from found.problems
+    if found.differences:
+        yield ""
+        yield from (f"unlike MetalLB: {it}" for it in found.differences)
 
 
 def _ranges(pool: Pool) -> str:

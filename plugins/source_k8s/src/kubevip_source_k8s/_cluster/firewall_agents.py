@@ -84,7 +84,7 @@ class FirewallAgents:
             ports = open_ports((self._translator.request(key), addresses) for key, addresses in granted.items())
             for address in self._translator.held_elsewhere:  # its holder has ports of its own
                 ports.pop(str(address), None)
-            desired = with_agent(desired, "port-filter", {"open": ports})
+            desired = with_agent(desired, "port-filter", {"open": ports, "devices": self._translator.only_devices()})
         return desired
 
     def _on_nodes(self, changes: object) -> None:

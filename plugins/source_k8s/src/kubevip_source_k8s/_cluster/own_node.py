@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
-    from kubevip import Latest, Machine, Snapshot
+    from kubevip import IPAddress, Latest, Machine, Snapshot
     from kubevip_k8s import Api
 
 #: Subnets seldom change, and a holder has to read thousands of addresses to find them.
@@ -59,10 +59,12 @@ class OwnNode:
 
     `problem` names the virtual IP that the Node reports, "" for none. Without the right to read the Node it stays
     empty.
+
+    :param is_meant: returns whether a Service has an address because it is a node's own.
     """
 
-    def __init__(self, api: Api, node: str) -> None:
-        self._api, self._node = api, node
+    def __init__(self, api: Api, node: str, is_meant: Callable[[IPAddress], bool] = lambda address: False) -> None:
+        self._api, self._node, self._is_meant = api, node, is_meant
         self.problem = ""
         self.requests = 0
         """The number of requests for the Node."""
@@ -82,7 +84,7 @@ class OwnNode:
         except ApiError as error:
             log.debug("node %s cannot be read: %s", self._node, error)
             return
-        virtual = {str(vip.address) for vip in snapshot.vips}
+        virtual = {str(vip.address) for vip in snapshot.vips if not self._is_meant(vip.address)}
         reported = {text(it, "address"): text(it, "type") for it in objects(node, "status", "addresses")}
         taken = [f"{address} ({kind})" for address, kind in reported.items() if address in virtual]
         problem = ""

@@ -15,6 +15,7 @@ from kubevip_k8s.pools import labels_of
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
+from kubevip_source_k8s._cluster.node_labels import NodeLabels
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
 from kubevip_source_k8s._cluster.scope import Scope
@@ -119,7 +120,7 @@ class ServicesSource:
             is_held_elsewhere=lambda address: address in self._translator.held_elsewhere,
         )
 
-        self._own_node = OwnNode(api, node)
+        self._own_node = OwnNode(api, node, self._translator.is_of_node)
         self._drain = NodeDrain(
             api,
             node,
@@ -132,6 +133,7 @@ class ServicesSource:
         )
         self._peer_problems: Sequence[str] = ()
         self._pools: Pools | None = None
+        self._node_labels = NodeLabels(api, rng)
         self._pool_maps: PoolMaps | None = None
         if config.pools is not None:
             self._pool_maps = PoolMaps(api, config.pools, rng, memory.recall if memory is not None else lambda _: None)
@@ -154,6 +156,7 @@ class ServicesSource:
             if self._pool_maps is not None:
                 reflectors += self._pool_maps.reflectors
                 tg.start_soon(self._pool_maps.run, self._on_pools)
+                tg.start_soon(self._node_labels.run, self._on_node_labels)
             if self._config.drain_when or self._needs_labels:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
@@ -328,13 +331,18 @@ class ServicesSource:
     def _on_pools(self, pools: Pools) -> None:
         self._pools = pools
         self._remember()
+        self._on_node_labels()
+
+    def _on_node_labels(self) -> None:
         self._update_announcer()
         self._publication.touch()
 
     def _update_announcer(self) -> None:
         """Apply the Node's labels and annotations, and the pools: they choose the peers and the advertisements."""
         labels, annotations = labels_of(self._drain.own, "labels"), labels_of(self._drain.own, "annotations")
-        advertising = Advertising() if self._pools is None else Advertising(pools=self._pools, labels=labels)
+        advertising = Advertising()
+        if self._pools is not None:
+            advertising = Advertising(pools=self._pools, labels=labels, nodes=self._node_labels.needed_for(self._pools))
         self._translator.set_advertising(advertising)
         for scope in self._scopes if self._translator.uses_bgp else ():
             scope.needs_endpoints.set(True)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
 
+ARP = "arp"
 #: The name of the announcer that the source brings along.
 BGP = "bgp"
 #: The election and the group of the addresses that only BGP announces: every node holds them.
@@ -30,9 +31,10 @@ ANYCAST = "services-anycast"
 class Announcement:
     """How this node announces one address; the default is the source's own way.
 
-    `is_here`: this node may hold the address. `is_on_segment`: the source's announcers are used, on one of `interfaces`
-    if there are any. `routes` go to the peers. `needs_own_group`: nodes differ in whether, or on which device, they can
-    hold the address.
+    `is_here`: this node may hold the address. `is_on_segment`: the source's announcers are used, on `interfaces`
+    alone if there are any; else, with `is_everywhere`, on all devices if none has the address's subnet. `routes` go to
+    the peers. `needs_own_group`: nodes differ in whether, how gladly, or on which device, they hold the address.
+    `is_second_choice`: another node is preferred.
     """
 
     is_here: bool = True
@@ -40,6 +42,8 @@ class Announcement:
     interfaces: tuple[str, ...] = ()
     routes: tuple[Route, ...] = ()
     needs_own_group: bool = False
+    is_everywhere: bool = False
+    is_second_choice: bool = False
 
     @property
     def is_anycast(self) -> bool:
@@ -62,10 +66,15 @@ class Announcement:
             vip = evolve(vip, announcers=("address",), interface="lo")
         elif self.interfaces:
             vip = evolve(vip, interface=subnets.choose_device(vip.address, self.interfaces))
+        also_on = [it for it in self.interfaces if it != vip.interface]
+        if self.is_everywhere and vip.interface == "auto" and subnets.lack(vip.address):
+            also_on = ["*"]
+        if also_on and ARP in vip.announcers:
+            vip = evolve(vip, options={ARP: Section(provider=ARP, data={"alsoOn": also_on})})
         if not self.routes:
             return vip
         first, *others = (_options_of(it, vip.address, is_alone=is_alone) for it in self.routes)
-        options = {BGP: Section(provider=BGP, data={**first, "also": others})}
+        options = {**vip.options, BGP: Section(provider=BGP, data={**first, "also": others})}
         return evolve(vip, announcers=tuple(dict.fromkeys((*vip.announcers, BGP))), options=options)
 
 
@@ -85,15 +94,25 @@ def _options_of(route: Route, address: IPAddress, *, is_alone: bool) -> dict[str
     return options
 
 
-_USUAL = Announcement()
+def _score(advertisements: Sequence[Advertisement], labels: Mapping[str, str]) -> int:
+    """Return how much these advertisements prefer a node; one that does not select the node adds nothing."""
+    preferred = (each for it in advertisements if it.nodes.match(labels) for each in it.preferred)
+    return sum(weight for weight, nodes in preferred if nodes.match(labels))
+
+
+_USUAL, _SILENT = Announcement(), Announcement(is_on_segment=False)
 
 
 @frozen(kw_only=True)
 class Advertising:
-    """The `pools` of the cluster, as a node with these `labels` sees them."""
+    """The `pools` of the cluster, as a node with these `labels` sees them; `nodes` are the labels of all nodes."""
 
     pools: Pools = field(factory=Pools)
     labels: Mapping[str, str] = field(factory=dict[str, str])
+    nodes: tuple[Mapping[str, str], ...] = ()
+    _best: dict[tuple[Advertisement, ...], int] = field(
+        factory=dict[tuple["Advertisement", ...], int], init=False, eq=False, repr=False
+    )
 
     @property
     def peers(self) -> list[Peer]:
@@ -113,21 +132,31 @@ class Advertising:
 
     def choose(self, address: IPAddress, requests: Sequence[AddressRequest]) -> Announcement:
         """Return how this node announces an address that these requests share."""
+        if any(str(address) in it.of_nodes for it in requests):
+            return _SILENT
         if (pool := self.pools.named_pool_with(address)) is None:
             return _USUAL
         covering = [it for it in pool.advertisements if any(it.services.match(each.labels) for each in requests)]
-        on_segment = [it for it in covering if it.route is None]
+        on_segment = tuple(it for it in covering if it.route is None)
         routes = self._routes(covering)
         if not on_segment:
             return Announcement(is_here=bool(routes) or not covering, is_on_segment=False, routes=routes)
         own = [it for it in on_segment if it.nodes.match(self.labels)]
-        has_any_device = not all(it.interfaces for it in own)
+        has_any_device, has_preference = not all(it.interfaces for it in own), any(it.preferred for it in on_segment)
         return Announcement(
             is_here=bool(own),
-            interfaces=() if has_any_device else tuple(name for it in own for name in it.interfaces),
+            interfaces=() if has_any_device else tuple(dict.fromkeys(name for it in own for name in it.interfaces)),
             routes=routes,
-            needs_own_group=all(it.nodes or it.interfaces for it in on_segment),
+            needs_own_group=all(it.nodes or it.interfaces for it in on_segment) or has_preference,
+            is_everywhere=has_any_device and pool.is_of_metallb,
+            is_second_choice=has_preference and _score(on_segment, self.labels) < self._best_score(on_segment),
         )
+
+    def _best_score(self, advertisements: tuple[Advertisement, ...]) -> int:
+        """Return the highest score of any node; it is worked out once for thousands of addresses."""
+        if advertisements not in self._best:
+            self._best[advertisements] = max((_score(advertisements, it) for it in self.nodes), default=0)
+        return self._best[advertisements]
 
     def _routes(self, advertisements: Sequence[Advertisement]) -> tuple[Route, ...]:
         """Return the routes of this node, each limited to the peers that are to get it."""

@@ -105,12 +105,11 @@ def egress_rules(
 
 
 def open_ports(granted: Iterable[tuple[AddressRequest, Sequence[IPAddress]]]) -> dict[str, list[str]]:
-    """Return the ports of each address. An address is left out if one of its Services wants no filter."""
+    """Return the ports of each address. An address is left out if it is a node's own, or a Service wants no filter."""
     ports: dict[IPAddress, list[str]] = {}
     unfiltered: set[IPAddress] = set()
     for request, addresses in granted:
-        if request.is_unfiltered:
-            unfiltered.update(addresses)
+        unfiltered.update(it for it in addresses if request.is_unfiltered or str(it) in request.of_nodes)
         for address in addresses:
             listed = ports.setdefault(address, [_DHCP_CLIENT])
             listed += (f"{it.protocol.lower()}/{it.number}" for it in request.ports)

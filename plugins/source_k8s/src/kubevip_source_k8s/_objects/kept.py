@@ -15,7 +15,7 @@ from attrs import frozen
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
 from kubevip_k8s.fields import inner, key_of, objects, text, texts
 from kubevip_k8s.options import POOL_INTERFACE
-from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, REQUEST_ANNOTATIONS, condition_of
+from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, REQUEST_ANNOTATIONS, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
@@ -60,7 +60,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     if families := texts(spec, "ipFamilies"):
         asked["ipFamilies"] = tuple(map(intern, families))
     status = _picked(inner(value, "status"), ("loadBalancer",))
-    if conditions := [it for kind in (ALLOCATED, IN_USE, LEASED) if (it := condition_of(value, kind))]:
+    if conditions := [it for kind in (ALLOCATED, IN_USE, LEASED, OF_NODES) if (it := condition_of(value, kind))]:
         status["conditions"] = [_picked(it, ("type", "status", "message")) for it in conditions]
     return {"metadata": kept, "spec": asked, **({"status": status} if status else {})}
 

@@ -87,7 +87,8 @@ class AddressRequest:
     of these networks are let in, all clients where there are none. `has_affinity`: all connections of one client
     address go to one endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank.
     `advice`: reason and note of Events about conditions that are no errors. `lease`: the object's own Lease, which the
-    holder of its addresses needs. `is_unfiltered`: all ports of its addresses stay open.
+    holder of its addresses needs. `is_unfiltered`: all ports of its addresses stay open. `of_nodes`: its addresses
+    that are nodes' own, as texts.
     """
 
     owner: str
@@ -109,6 +110,7 @@ class AddressRequest:
     lease: LeaseName | None = None
     egress: Egress | None = None
     is_unfiltered: bool = False
+    of_nodes: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = field(default=(), eq=False)
 
     @property

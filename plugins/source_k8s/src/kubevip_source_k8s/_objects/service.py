@@ -20,6 +20,7 @@ from kubevip_k8s.options import INTERFACE_NAME, POOL_INTERFACE
 from kubevip_k8s.pools import (
     BY_DHCP,
     LEASED,
+    OF_NODES,
     SHARING_KEY,
     allocated_addresses,
     allocation_of,
@@ -158,6 +159,7 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         lease=lease,
         egress=egress,
         is_unfiltered=text(service, "metadata", "annotations", PREFIX + UNFILTERED).lower() == "true",
+        of_nodes=tuple(filter(None, text(condition_of(service, OF_NODES), "message").split(","))),
         problems=tuple(reader.problems),
     )
 

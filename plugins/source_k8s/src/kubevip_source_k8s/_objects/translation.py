@@ -82,7 +82,7 @@ class _Grant:
     """The owners of an address: `sharers` in order of rank, and why the others were refused.
 
     `group` is the address's own. `device` names the group that it shares with others of its device. `is_near` says of
-    an address of the common group whether this node has its subnet.
+    an address of the common group whether this node has its subnet. `only_devices` may answer for it; none: all may.
     """
 
     sharers: tuple[Hashable, ...]
@@ -91,6 +91,7 @@ class _Grant:
     group: Group | None = None
     device: str = ""
     is_near: bool | None = None
+    only_devices: tuple[str, ...] = ()
 
 
 @frozen(kw_only=True)
@@ -305,6 +306,15 @@ class Translator:
         """Return the endpoints of a Service on this node."""
         return tuple(it for it in self.endpoints(service) if it.node == self._terms.node)
 
+    def only_devices(self) -> dict[str, list[str]]:
+        """Return the devices of the IPv4 addresses that are limited to some."""
+        limited = ((address, it.only_devices) for address, it in self._grants.items() if it.only_devices)
+        return {str(address): [*devices] for address, devices in limited if address.version == 4}
+
+    def is_of_node(self, address: IPAddress) -> bool:
+        """Return whether a Service was given an address as a node's own."""
+        return any(str(address) in self._requests[key].of_nodes for key in self._claims.get(address, ()))
+
     def sharers(self, address: IPAddress) -> tuple[Hashable, ...]:
         """Return the objects that share an address, in order of rank."""
         return grant.sharers if (grant := self._grants.get(address)) is not None else ()
@@ -360,7 +370,8 @@ class Translator:
         sharers: list[Hashable] = []
         refused: dict[Hashable, Problem] = {}
         taken: dict[tuple[int, str], str] = {}
-        of_node = f"node {self._terms.node} has it as its own; choose another" if self._subnets.is_own(address) else ""
+        is_refused = self._subnets.is_own(address) and not self.is_of_node(address)
+        of_node = f"node {self._terms.node} has it as its own; choose another" if is_refused else ""
         if address in self.held_elsewhere:
             taken, of_node = {(port, "TCP"): "its holder" for port in self._terms.reserved_ports}, ""
         placing: AddressRequest | None = None
@@ -401,7 +412,7 @@ class Translator:
             announcers=terms.announcers,
             places=first.places_with(GROUP),
         )
-        vip = way.apply(vip, self._subnets, is_alone=is_alone)
+        vip, grant = way.apply(vip, self._subnets, is_alone=is_alone), evolve(grant, only_devices=way.interfaces)
         if (
             BGP in vip.announcers
             and self.knows_endpoints()
@@ -420,7 +431,7 @@ class Translator:
                 name=group_with_leases(vip.name, leases) if leases else vip.name,
                 election=ANYCAST if way.is_anycast else terms.local_election,
                 is_drained=self._is_drained or (has_better_node and not own),
-                is_second_choice=is_far or has_better_node,
+                is_second_choice=is_far or has_better_node or way.is_second_choice,
                 is_last_choice=self._is_last_choice,
                 places=first.places,
             )
