@@ -10,15 +10,16 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
+from tests.plugins.source_k8s.following import Following
 
 import kubevip_address_dhcp.plugin
 from kubevip._cli.main import main
 from kubevip.testing import check_plugin, make_host
-from kubevip_address_dhcp import _agent, _client
+from kubevip_address_dhcp import _agent, _client, _source
 from kubevip_address_dhcp._agent_config import DhcpAgentConfig
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
-from kubevip_address_dhcp._lease import Identity, read_lease, write_lease
+from kubevip_address_dhcp._lease import Identity, make_hardware_address, read_lease, write_lease
 from kubevip_address_dhcp._messages import Answer, Kind, Request, build_request, peek_xid, read_answer
 from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
@@ -208,6 +209,29 @@ async def test_client_keeps_the_identifier_of_a_lease(server, taken_as, is_store
     async with running(client.run, server, Random(1), lambda: None):
         await sleep(2 * LEASE_SECONDS)
     assert (str(client.lease.address), list(server.leases)) == (SECOND, [taken_as])
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("is_named", "is_in_dns"), [(True, True), (True, False), (False, True)])
+async def test_new_node_finds_the_lease_of_its_host_name(server, tmp_path, monkeypatch, is_named, is_in_dns):
+    """kube-vip took it under the name, or a node without `identifyByName` under the MAC address."""
+
+    async def look_up(name, port, family):
+        if not is_in_dns:
+            raise OSError
+        return [(0, 0, 0, "", (SECOND, 0))]
+
+    async def in_this_thread(function):  # virtual time would run away from a thread
+        return function()
+
+    monkeypatch.setattr(_source, "getaddrinfo", look_up)
+    monkeypatch.setattr(_source, "in_background", in_this_thread)
+    monkeypatch.setattr(_source, "Network", lambda host, tasks: server)
+    server.leases["Api" if is_named else make_hardware_address("api")] = IPv4Address(SECOND)
+    entry = LeasedIPConfig(name="api", host_name="Api.example.com", identify_by_name=True)
+    told = Following(_source.DhcpSource(DhcpSourceConfig(addresses=(entry,)), make_host(tmp_path)))
+    async with running(told.source.run, told.feed):
+        assert ([str(it.address) for it in told.now.vips], len(server.leases)) == ([SECOND], 1)
 
 
 @pytest.mark.parametrize(("name", "option"), [("shop", b"\x3d\x04shop"), ("", b"\x3d\x07\x01\x02\0\0\0\0\x01")])
