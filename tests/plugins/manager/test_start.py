@@ -109,5 +109,5 @@ def test_start_warns_of_a_tight_memory_limit(tmp_path, own, files, is_tight):
     for name, content in {"own": own, **files}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(content))
-    warning = judge_memory_limit(find_memory_limit(tmp_path, tmp_path / "own"), has_services=True)
+    warning = judge_memory_limit(find_memory_limit(tmp_path, tmp_path / "own"), does_more=True)
     assert "limit of 64Mi" in warning if is_tight else not warning

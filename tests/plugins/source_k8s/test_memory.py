@@ -14,12 +14,12 @@ from tests.plugins.cloud_provider.metallb import NAMESPACE, make, pool, put
 from tests.plugins.source_k8s.following import Following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip_k8s import ENDPOINT_SLICES, SERVICES
+from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Stall
 from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory, remembering_reflector
 from kubevip_source_k8s._cluster.services_source import ServicesSource
-from kubevip_source_k8s._config import Balance, K8sSourceConfig
+from kubevip_source_k8s._config import Balance, EndpointsFrom, K8sSourceConfig
 from kubevip_source_k8s._objects.copies import read_copies
 
 if TYPE_CHECKING:
@@ -142,3 +142,15 @@ async def test_node_starts_with_the_pools_that_it_knew(cluster, tmp_path):
     async with following(cluster, tmp_path, pools=pools) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
         assert source.now.parts["192.168.0.80"] == before.parts["192.168.0.80"]
+
+
+async def test_restart_remembers_endpoints_in_the_place_of_slices(cluster: FakeCluster, tmp_path: Path) -> None:
+    subsets = [{"addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}]}]
+    cluster.put(ENDPOINTS, {"metadata": {"namespace": "shop", "name": "www"}, "subsets": subsets})
+    cluster.fail(Fail(status=403), when=lambda it: "endpointslices" in it.path, times=1)
+    async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
+        await until_addresses(source, "192.168.0.80", "192.168.0.81")
+        await until(lambda: (file := tmp_path / "cluster.jsonl").exists() and "10.0.0.1" in file.read_text())
+    cluster.fail(Drop(), **AWAY)
+    async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
+        await until_addresses(source, "192.168.0.80", "192.168.0.81")

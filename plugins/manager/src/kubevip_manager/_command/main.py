@@ -70,7 +70,8 @@ def run(args: argparse.Namespace) -> int:
 def _check_pod(settings: Settings, written: Section) -> None:
     from kubevip_manager._command.rights import check_rights  # printing needs no client
 
-    if warning := judge_memory_limit(find_memory_limit(), has_services=settings.is_on("svc_enable")):
+    does_more = settings.is_on("svc_enable") or not settings.is_on("vip_arp")
+    if warning := judge_memory_limit(find_memory_limit(), does_more=does_more):
         _warn(warning)
     # The first process of a container never gets a signal that it has no handler for.
     signal.signal(signal.SIGTERM, lambda number, frame: os._exit(0))

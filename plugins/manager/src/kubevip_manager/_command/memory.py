@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 
 MIB = 1 << 20
-#: Limits that leave room for the start and for a few hundred Services, in MiB; docs/performance.md has the figures.
-ENOUGH_MIB, ENOUGH_WITH_SERVICES_MIB = 80, 96
+#: Limits that leave room for the program's files, and for a few hundred Services; docs/from-kube-vip.md has figures.
+ENOUGH_MIB, ENOUGH_FOR_MORE_MIB = 80, 96
 
 
 def find_memory_limit(root: Path = Path("/sys/fs/cgroup"), own: Path = Path("/proc/self/cgroup")) -> int | None:
@@ -24,9 +24,12 @@ def find_memory_limit(root: Path = Path("/sys/fs/cgroup"), own: Path = Path("/pr
     return min(limits, default=None)
 
 
-def judge_memory_limit(limit_bytes: int | None, *, has_services: bool) -> str:
-    """Return a warning about a limit that is too low; "" for any other."""
-    enough = ENOUGH_WITH_SERVICES_MIB if has_services else ENOUGH_MIB
+def judge_memory_limit(limit_bytes: int | None, *, does_more: bool) -> str:
+    """Return a warning about a limit that is too low; "" for any other.
+
+    :param does_more: the Pod serves Services, or announces routes.
+    """
+    enough = ENOUGH_FOR_MORE_MIB if does_more else ENOUGH_MIB
     if limit_bytes is None or limit_bytes >= enough * MIB:
         return ""
     return (

@@ -22,7 +22,6 @@ def find_differences(settings: Settings) -> Iterator[str]:
     yield "a new Service gets one address of each family, and needs a sharing key to share it across namespaces"
     yield "kubevip does not write kube-vip.io/active-endpoint, and makes no device for kube-vip.io/serviceVLAN"
     if settings.is_on("svc_election"):
-        yield f"the address of a new Service comes after {settings.lease_timing()[0]} s, the duration of its new Lease"
         if settings.text("prometheus_server"):
             yield "the metrics kube_vip_service_election_* do not exist; use kube_vip_is_leader"
     elif settings.is_on("vip_arp") or (settings.is_on("vip_routingtable") and settings.is_on("vip_leaderelection")):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import AddressRequest
 
     OnEndpoints = Callable[[Sequence[Change[EndpointList]]], None]
+
+log = logging.getLogger("kubevip.k8s")
 
 #: A failure that is no refusal wakes no task.
 POLL_SECONDS = 1.0
@@ -113,6 +116,8 @@ class Scope:
         if reflector not in self._kinds:
             return
         for other in self._kinds.keys() - {reflector}:
+            if other.problem:
+                log.info("follows %s in the place of %s", reflector.path, other.path)
             del self._kinds[other]
             self._runs[other].cancel()
         if reflector.synced.value and not self.has_endpoints.value:
