@@ -147,10 +147,11 @@ async def test_node_starts_with_the_pools_that_it_knew(cluster, tmp_path):
 async def test_restart_remembers_endpoints_in_the_place_of_slices(cluster: FakeCluster, tmp_path: Path) -> None:
     subsets = [{"addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}]}]
     cluster.put(ENDPOINTS, {"metadata": {"namespace": "shop", "name": "www"}, "subsets": subsets})
-    cluster.fail(Fail(status=403), when=lambda it: "endpointslices" in it.path, times=1)
+    cluster.fail(Fail(status=403), when=lambda it: "endpointslices" in it.path)
     async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
         await until(lambda: (file := tmp_path / "cluster.jsonl").exists() and "10.0.0.1" in file.read_text())
+    cluster.heal()
     cluster.fail(Drop(), **AWAY)
     async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
