@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(900)  # with the wait for a turn
 
 NODES = ("n1", "n2", "n3")
 VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 11)}
-CHECK_PORT, BACKEND_PORT = 8099, 8080
+CHECK_PORT, BACKEND_PORT, ROUTE_PORT = 8099, 8080, 8081
 
 #: Longer than any holder waits before it counts a fault, and than any standby waits before it counts a rise.
 FAULT_SECONDS, RISE_SECONDS = 7.0, 4.0
@@ -223,6 +223,22 @@ def lose_backends(site, names):
         site.listen(name, BACKEND_PORT)
 
 
+def lose_route(site, names):
+    for name in NODES:
+        site.listen(name, ROUTE_PORT)
+    backends = [{"address": "127.0.0.1", "port": it} for it in (BACKEND_PORT, ROUTE_PORT)]
+    check = {"type": "tcp", "interval": "1s", "timeout": "1s", "rise": 1, "fall": 1}
+    routes = [{"serverName": "shop.example", "backends": [f"127.0.0.1:{ROUTE_PORT}"]}]
+    routed = {"name": "routed", "type": "tcp", "proxy": "tcp", "port": 443, "bindTo": [*VIPS], "healthCheck": check}
+    for _ in edit(site, NODES, balancers=[{**routed, "backends": backends, "tcp": {"routes": routes}}]):
+        site.wait_for(lambda: all("routed" in str(it.status().get("listeners")) for it in site.nodes.values()))
+        for name in names:
+            site.close(name, ROUTE_PORT)
+        yield
+    for name in {*NODES} - {*names}:
+        site.close(name, ROUTE_PORT)
+
+
 def lose_link(site, names):
     ip(site.hosts["router"], *(f"link set vips-{it} down" for it in names))
     yield
@@ -286,6 +302,7 @@ TABLE = {
     ProblemKind.VIP_FAILED: [lose_link, lose_router],
     ProblemKind.LISTENER_FAILED: [take_port],
     ProblemKind.BACKEND_DOWN: [lose_backends],
+    ProblemKind.ROUTE_DOWN: [lose_route],
     ProblemKind.SOURCE_UNREAD: [add_silent_source],
     ProblemKind.SERVICE_CLOSED: [add_broken_proxy],
     ProblemKind.NO_MAJORITY: "the node loses its lease, so the election replaces it without any fitness",
@@ -297,7 +314,6 @@ TABLE = {
     ProblemKind.SERVICE_PROBLEM: "the service runs; one that cannot serve reports that for its addresses or listeners",
     ProblemKind.VIP_DEGRADED: "only a holder can find it, so no other node is known to do better",
     ProblemKind.LISTENER_AT_RISK: "the node serves",
-    ProblemKind.ROUTE_DOWN: "the port serves its other routes; it counts when no backend at all answers",
     ProblemKind.VIP_WARNING: "the node serves",
     ProblemKind.VIP_UNHELD: "a result of the other kinds",
     ProblemKind.MEMBER_SILENT: "about another node",

@@ -93,6 +93,7 @@ class ListenerHealth:
     `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
     better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
     reports it, too. `is_unusable`: it turns every client away, and other nodes know beforehand whether theirs would.
+    `shortfall`: likewise the share of its routes, from 0 to 1, that turn their clients away.
     """
 
     connections: int = 0
@@ -106,3 +107,4 @@ class ListenerHealth:
     requests: RequestCounts | None = None
     routes: tuple[RouteHealth, ...] = ()
     warning: str = ""
+    shortfall: float = 0.0

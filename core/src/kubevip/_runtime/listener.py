@@ -266,21 +266,23 @@ class ListenerTask:
     def _report(self, health: ListenerHealth) -> None:
         self._health = health
         self._show(is_listening=self._serving is not None, health=health)
-        self._count(health.problem, Level.FAILED if health.is_broken else Level.DEGRADED, is_lost=health.is_unusable)
+        problem = health.problem or "no backend of some of its routes answers" * bool(health.shortfall)
+        level = Level.FAILED if health.is_broken else Level.DEGRADED
+        self._count(problem, level, lost=health.is_unusable or health.shortfall)
 
     def _failed(self, error: BaseException) -> None:
         self._is_down = True
         reason = describe_error(error)
         self._show(is_listening=False, health=ListenerHealth(problem=reason))
         # Other nodes know whether they would fail, too, unless their proxy opens nothing before a takeover.
-        self._count(reason, is_lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
+        self._count(reason, lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
         self.settled.set()
 
-    def _count(self, problem: str, level: Level = Level.DEGRADED, *, is_lost: bool = False) -> None:
+    def _count(self, problem: str, level: Level = Level.DEGRADED, *, lost: float = 0.0) -> None:
         if not self._is_leaving:
             check = self._balancer.health_check
             seconds = SETTLE_SECONDS + (check.interval + check.timeout if isinstance(check, BackendCheck) else 0)
-            health = Health(level=level, reason=problem, shortfall=float(is_lost), settle_seconds=seconds * is_lost)
+            health = Health(level=level, reason=problem, shortfall=float(lost), settle_seconds=seconds * bool(lost))
             self._report_health(health if problem else Health())
 
     def _forget(self) -> None:

@@ -81,6 +81,7 @@ class HealthTeller:
         requests: Mapping[str, RequestCounts] | None = None,
         is_broken: bool = False,
         is_unusable: bool = False,
+        shortfall: float = 0.0,
         warning: str = "",
         routes: Mapping[str, Collection[str]] | None = None,
         route_requests: Mapping[str, RequestCounts] | None = None,
@@ -126,6 +127,7 @@ class HealthTeller:
             connect_errors=connect_errors,
             is_broken=is_broken,
             is_unusable=is_unusable,
+            shortfall=shortfall,
             requests=None if requests is None else add_requests(requests.values()),
         )
         if health == self._reported:

@@ -87,6 +87,12 @@ class RouteWatches:
         used = sum(1 for it in self.backends() if it.weight)
         return f"none of its {used} backends answers" if used else ""
 
+    def find_shortfall(self) -> float:
+        """Return the share of the routes whose backends have all failed their checks."""
+        failed = {key for watch in self._watches.values() for key in watch.failed()} if self._routes else set[str]()
+        routes = [keys for _, keys in self.backends_of_routes() if keys] if failed else []
+        return sum(keys <= failed for keys in routes) / max(len(routes), 1)
+
     def find_problem(self) -> str:
         """Return why the backends of a check cannot be checked; "" if all checks run."""
         return next((watch.problem for watch in self._watches.values() if watch.problem), "")

@@ -191,6 +191,7 @@ class ServedListener:
             warning=setup.find_warning(),
             is_broken=bool(self._pool.failure),
             is_unusable=bool(outage),
+            shortfall=setup.watch.find_shortfall(),
             requests=_sum_up([it.requests for it in reports]) if "latencyBounds" in setup.options else None,
             routes=dict(setup.watch.backends_of_routes()),
             route_requests=_sum_up([it.route_requests for it in reports]),

@@ -105,9 +105,12 @@ class StandbyListener:
     def report_failure(self) -> None:
         """Report, while not listening, why this node would serve badly: workers that keep ending, a broken file."""
         failure, outage = self._pool.failure, self._setup.find_outage()
-        warning = self._setup.find_warning()
         health = ListenerHealth(
-            problem=failure or outage, warning=warning, is_broken=bool(failure), is_unusable=bool(outage)
+            problem=failure or outage,
+            warning=self._setup.find_warning(),
+            is_broken=bool(failure),
+            is_unusable=bool(outage),
+            shortfall=self._setup.watch.find_shortfall(),
         )
         if self._served is None and health != self._reported:
             self._reported = health

@@ -132,11 +132,14 @@ class BackendWatch:
         """
         return any(it.address == backend.host and it.port == backend.port for it in self._written)
 
+    def failed(self) -> Collection[str]:
+        """Return the backends that have failed the check or have no address; none without a check."""
+        return self.down().keys() - self.unchecked() if self._check is not None else ()
+
     def is_dark(self) -> bool:
         """Return whether there is a check, and each backend that may get clients has failed it or has no address."""
-        down, unchecked = self.down(), self.unchecked()
-        keys = (str(it) for it in self.backends if it.weight)
-        return self._check is not None and all(key in down and key not in unchecked for key in keys)
+        failed = self.failed()
+        return self._check is not None and all(str(it) in failed for it in self.backends if it.weight)
 
     def find_warning(self) -> str:
         """Return a fault that takes no backend out at once: a name that is gone, or a broken file of the check."""
