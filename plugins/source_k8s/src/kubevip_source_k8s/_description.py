@@ -50,7 +50,7 @@ def foresee(config: K8sSourceConfig) -> Desired:
     terms = terms_of(config, node="")
     vip = VirtualIP(
         name="of everything that is read",
-        address=ip_address("192.0.2.1"),  # RFC 5737: for documentation
+        address=ip_address("192.0.0.8"),  # RFC 7600: the dummy address, which no file has
         group=terms.group,
         interface=config.interface,
         announcers=config.announce,
