@@ -40,7 +40,7 @@ def in_namespace(name):
     return VARIABLES | {"svc_namespace": name, "instance_name": name}
 
 
-# Traffic, with a DaemonSet for one namespace. Most Services are there before it starts.
+# Traffic, with a DaemonSet for one namespace. Scenarios delete their Services: with a slow API a node takes few Leases.
 
 
 def prepare_traffic(cluster):
@@ -49,30 +49,33 @@ def prepare_traffic(cluster):
         cluster.grant(name, [NODE_RULE], RULES)
     cluster.run_daemonset("shop", in_namespace("shop"))
     cluster.neighbour = cluster.run_manager("other", "n2", in_namespace("other"))
-    cluster.made = {"simple": cluster.add_service("simple"), "dual": cluster.add_service("dual", is_dual=True)}
-    for at in range(4):
-        cluster.made[f"many-{at}"] = cluster.add_service(f"many-{at}")
-        cluster.made[f"local-{at}"] = cluster.add_service(f"local-{at}", [NODES[at % 2]], policy="Local")
-    cluster.made["far"] = cluster.add_service("far", ["n2"], policy="Local", namespace="other", egress="true")
-    cluster.made["moving"] = cluster.add_service("moving", policy="Local")
+    cluster.far = cluster.add_service("far", ["n2"], policy="Local", namespace="other", egress="true")
+
+
+def serve_and_delete(cluster, pods, **options):
+    """Make a Service for each name in `pods`, with Pods on those nodes. Its addresses come, and go with it."""
+    made = {name: cluster.add_service(name, nodes, **options) for name, nodes in pods.items()}
+    for name, addresses in made.items():
+        cluster.wait_until_served(name, addresses, by=pods[name])
+    for name in made:
+        cluster.kubectl.delete(SERVICES, "shop", name)
+    eventually(lambda: not any(cluster.holders(it) for addresses in made.values() for it in addresses), "no holder")
 
 
 def service_gets_a_status_a_holder_and_traffic(cluster):
-    cluster.wait_until_served("simple", cluster.made["simple"])
+    serve_and_delete(cluster, {"simple": NODES})
 
 
 def several_services_lead_to_the_same_pods(cluster):
-    for at in range(4):
-        cluster.wait_until_served(f"many-{at}", cluster.made[f"many-{at}"])
+    serve_and_delete(cluster, {f"many-{at}": NODES for at in range(4)})
 
 
 def each_local_service_is_held_beside_its_pod_alone(cluster):
-    for at in range(4):
-        cluster.wait_until_served(f"local-{at}", cluster.made[f"local-{at}"], by=[NODES[at % 2]])
+    serve_and_delete(cluster, {f"local-{at}": [NODES[at % 2]] for at in range(4)}, policy="Local")
 
 
 def dual_stack_service_answers_in_both_families(cluster):
-    cluster.wait_until_served("dual", cluster.made["dual"])
+    serve_and_delete(cluster, {"dual": NODES}, is_dual=True)
 
 
 def egress_scenario(version, **notes):
@@ -90,34 +93,30 @@ def egress_scenario(version, **notes):
 
 def daemonsets_of_two_namespaces_share_a_node(cluster):
     """Both want port 2112. The egress of one outlasts the other's changes."""
-    cluster.wait_until_served("far", cluster.made["far"], namespace="other")
-    eventually(lambda: [cluster.seen_as("n2", 4)] == cluster.made["far"], "the neighbour's egress")
+    cluster.wait_until_served("far", cluster.far, namespace="other")
+    eventually(lambda: [cluster.seen_as("n2", 4)] == cluster.far, "the neighbour's egress")
     assert cluster.lease("kubevip-far") == cluster.lease("kubevip-simple", "other") == {}
 
 
 def address_moves_each_time_its_holder_is_deleted(cluster):
-    holder = cluster.wait_until_served("moving", cluster.made["moving"])
+    cluster.moving = cluster.add_service("moving", policy="Local")
+    holder = cluster.wait_until_served("moving", cluster.moving)
     for _ in range(3):
         cluster.stop(stopped := cluster.managers[holder])
-        holder = cluster.wait_until_served("moving", cluster.made["moving"], by=[other_than(holder)])
+        holder = cluster.wait_until_served("moving", cluster.moving, by=[other_than(holder)])
         stopped.start()
 
 
 def address_follows_its_only_pod(cluster):
     for node in (*NODES, *NODES):
         cluster.place_pods("moving", [node])
-        cluster.wait_until_served("moving", cluster.made["moving"], by=[node])
-
-
-def address_goes_with_its_service(cluster):
-    cluster.kubectl.delete(SERVICES, "shop", "dual")
-    eventually(lambda: not any(map(cluster.holders, cluster.made["dual"])), "no holder")
+        cluster.wait_until_served("moving", cluster.moving, by=[node])
 
 
 def deleted_daemonset_leaves_nothing(cluster):
     for each in (*cluster.managers.values(), cluster.neighbour):
         cluster.stop(each)
-    assert not any(cluster.holders(address) for addresses in cluster.made.values() for address in addresses)
+    assert not any(map(cluster.holders, (*cluster.far, *cluster.moving)))
     assert not any("kubevip" in looking.output(cluster.hosts[it], "nft", "list", "tables") for it in NODES)
 
 
@@ -134,7 +133,6 @@ def test_manager_serves_as_kube_vips_tests_expect(tmp_path):
         daemonsets_of_two_namespaces_share_a_node,
         address_moves_each_time_its_holder_is_deleted,
         address_follows_its_only_pod,
-        address_goes_with_its_service,
         deleted_daemonset_leaves_nothing,
     ]
     assert not (failures := play(tmp_path, prepare_traffic, scenarios)), "\n".join(failures)

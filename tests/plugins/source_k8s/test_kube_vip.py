@@ -222,3 +222,9 @@ async def test_holder_writes_its_name_into_the_service():
         cluster.put(SERVICES, apply_patch(stored(cluster), {"spec": {"loadBalancerIP": None}}))
         await sleep(5)
         assert not stored(cluster)["metadata"].get("annotations")
+
+
+@pytest.mark.parametrize(("address", "warnings"), [("0.0.0.0", 0), (A, 2)])
+def test_annotations_of_dhcp_are_known_with_a_lease(address, warnings):
+    asking = service(ip=address, annotations={"hwaddr": "00:00:6c:12:34:56", "loadbalancerHostname": "shop"})
+    assert len(request_of(asking, Rules()).problems) == warnings

@@ -141,10 +141,19 @@ WITHOUT_EFFECT = {
 SETTINGS = {**USED, **{name: it[0] for name, it in MISSING.items()}, **WITHOUT_EFFECT}
 
 #: Other spellings of variables, and of flags.
-OLD_VARIABLES = {"enableUPNP": "enable_upnp", "INSTANCE_NAME": "instance_name", "EGRESS_CLEAN": "egress_clean"}
-OLD_VARIABLES |= {"bgp_source_if": "bgp_sourceif", "bgp_source_ip": "bgp_sourceip"}
-SHORT_FLAGS = {"cp_namespace": ("-n",), "vip_configmap": ("-c",), "vip_packet": ("--packet",)}
-SHORT_FLAGS |= {"prometheus_server": ("--promethuesHTTPServer",)}
+OLD_VARIABLES = {
+    "enableUPNP": "enable_upnp",
+    "INSTANCE_NAME": "instance_name",
+    "EGRESS_CLEAN": "egress_clean",
+    "bgp_source_if": "bgp_sourceif",
+    "bgp_source_ip": "bgp_sourceip",
+}
+SHORT_FLAGS = {
+    "cp_namespace": ("-n",),
+    "vip_configmap": ("-c",),
+    "vip_packet": ("--packet",),
+    "prometheus_server": ("--promethuesHTTPServer",),
+}
 
 #: The timing of Leases from kube-vip 1.1 on. `USED` has that of the versions before.
 LONG_TIMING = {"vip_leaseduration": 15, "vip_renewdeadline": 10, "vip_retryperiod": 2}

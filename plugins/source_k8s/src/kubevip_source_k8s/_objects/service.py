@@ -63,6 +63,8 @@ EXPECTED = (
     *("allow-reconcile-without-endpoints", UNFILTERED, LEASE),
     *EGRESS_ANNOTATIONS,
 )
+#: Annotations of a Service with a lease: those that the agent `dhcp` reads, and those that it has no need of.
+OF_DHCP = ("hwaddr", "requestedIP", "loadbalancerHostname", "macvlanName", "dhcp-broadcast")
 #: The most unknown annotations of one Service that get a warning.
 MOST_WARNINGS = 16
 
@@ -318,7 +320,8 @@ class _Reader:
     def warn_of_unsupported(self, rules: Rules) -> None:
         annotations = inner(self._service, "metadata", "annotations")
         names = [name.removeprefix(PREFIX) for name in annotations if name.startswith(PREFIX)]
-        unknown = [name for name in names if name not in EXPECTED and self._annotation(name) not in ("", "false")]
+        known = (*EXPECTED, *OF_DHCP) if asks_for_dhcp(self._service) else EXPECTED
+        unknown = [name for name in names if name not in known and self._annotation(name) not in ("", "false")]
         for name in sorted(unknown)[:MOST_WARNINGS]:
             message = "kubevip does not know this annotation, and ignores it"
             self._problem(message, "metadata", "annotations", PREFIX + name, severity=Severity.WARNING)
