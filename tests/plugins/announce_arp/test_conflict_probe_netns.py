@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
 from tests.event_loops import on_asyncio
 
@@ -97,6 +97,32 @@ async def test_node_never_claims_what_a_neighbour_has(
             assert str(vip.address) not in await run_sync(shell, "ip address show dev e0")
         tg.cancel_scope.cancel()
     assert read_announced(tmp_path) == frozenset()
+
+
+@BOTH
+async def test_second_try_waits_until_the_neighbour_lets_go(wire, shell, tmp_path, vip):
+    """It probes on without a pause of the core, which would grow to a minute."""
+    tenure, told = make_tenure(group="api"), []
+    async with ADDRESS.open(AddressConfig(), make_host(tmp_path)) as announcer, announcer.prepare(vip):
+
+        async def squat_for_a_while(task_status):
+            with move_on_after(60) as scope:
+                task_status.started(scope)
+                await squat(wire, vip)
+
+        def leave_soon(health):
+            told.append(health.is_in_use)
+            squatting.deadline = current_time() + 2
+
+        async with create_task_group() as tg:
+            squatting = await tg.start(squat_for_a_while)
+            with pytest.raises(AnnounceError, match="in use on the network"):
+                async with announcer.announce(vip, tenure, tell):
+                    pass
+            async with announcer.announce(vip, tenure, leave_soon):
+                assert told[:2] == [True, False]
+                assert str(vip.address) in await run_sync(shell, "ip address show dev e0")
+            tg.cancel_scope.cancel()
 
 
 @BOTH

@@ -306,7 +306,10 @@ class VirtualIPTask:
             worst = max((it.value for it in self._standby_healths), key=lambda it: it.shortfall, default=health)
             if worst.shortfall and health.level is not Level.FAILED:
                 health = evolve(health, shortfall=worst.shortfall, settle_seconds=worst.settle_seconds)
-            self._fitness.report(self._part, health)
+            if health.is_in_use and (tenure := self._campaign.tenure.value) is not None and not tenure.needs_probes:
+                self._fitness.refuse(self._part, health.reason, is_foreseen=False)  # it is in use for all nodes
+            else:
+                self._fitness.report(self._part, health)
             self._show_health(health)
 
     def _failed(self, error: BaseException) -> None:

@@ -314,11 +314,21 @@ class AddressAnnouncer:
     ) -> None:
         """Return when no other machine has the address; a tenure that `needs_probes` waits for that.
 
+        Any other tenure is refused once, so that the core reports the failure, and waits at its next try.
+
         :raises AnnounceError: when the network cannot be asked, or refuses the address in any other tenure.
         """
+        in_use = self._conflict_probe.in_use if self._conflict_probe is not None else None
+        if in_use is not None and (reason := in_use.why_refused(vip.address, tenure)):
+            report(Health(level=Level.FAILED, reason=reason, is_in_use=True))
+            await in_use.wait_until_free(vip, tenure, device)
+            report(Health())
+            return
         pauses, is_reported = Backoff(_FIRST_PAUSE_SECONDS, _ASK_AGAIN_SECONDS), False
         while refusal := await self._refusal(vip, tenure, device):
             if not (tenure.needs_probes and isinstance(refusal, AddressInUse)):
+                if in_use is not None and isinstance(refusal, AddressInUse):
+                    in_use.note(vip.address, tenure, refusal)
                 raise refusal
             if not is_reported and pauses.next_seconds >= _ASK_AGAIN_SECONDS:  # a preempted holder has let go by now
                 is_reported, reason = (

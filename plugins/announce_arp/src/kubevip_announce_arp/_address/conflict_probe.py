@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, move_on_after, sleep, to_thread
 
 from kubevip import in_turns
+from kubevip_announce_arp._address.in_use import AddressesInUse
 from kubevip_announce_arp._address.probes import Probe, ask
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
@@ -86,6 +87,8 @@ class ConflictProbe:
         self._listeners: list[Callable[[Claim], None]] = []
         self._changed, self._has_probes, self._limiter = Event(), Event(), CapacityLimiter(1)
         self._is_recorded, self._sending = True, Lock(fast_acquire=True)
+        self.in_use = AddressesInUse(self.ask)
+        tasks.start_soon(self.in_use.run)
 
     def record_announcement(self, address: IPAddress) -> None:
         """Note that a member of the group has announced an address."""
