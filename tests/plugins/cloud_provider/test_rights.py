@@ -134,10 +134,11 @@ async def test_pod_needs_each_verb_that_the_manifest_grants(options, tmp_path):
 
 
 async def test_pod_needs_exactly_the_rights_of_the_option_metallb(tmp_path):
+    """Only Pods that elect by the Lease write it; they have this account until they are replaced."""
     objects = [*manifest(*POOL, "--metallb").values()]
     api = await run_pod(objects, tmp_path, entries=False, metallb=NAMESPACE)
     unused = [right for right, less in without_one(objects) if await is_enough(less, api.calls)]
-    assert (api.forbidden, unused) == ([], [f"get leases ['{LEASE}']"])
+    assert (api.forbidden, unused) == ([], [f"{it} leases ['{LEASE}']" for it in ("create", "get", "update", "patch")])
 
 
 async def test_pod_works_with_the_rights_of_a_released_manifest(tmp_path):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -23,7 +23,8 @@ from kubevip._contract.snapshot import ServiceStatus
 from kubevip_election_k8s._config import LeaseConfig, Scope
 from kubevip_election_k8s._election.instance import open_election
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
-from kubevip_k8s.leases import RAFT_HOLDER
+from kubevip_k8s.leases import RAFT_HOLDER, micro_time
+from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster
 from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory
 from kubevip_source_k8s._cluster.services_source import ServicesSource
@@ -225,6 +226,57 @@ async def test_elector_gets_the_lease_after_the_last_node(cluster, tmp_path, gro
             assert (old.holds, held(last)) == (False, [SHARED, LOCAL])
         await until(lambda: old.holds, 20)
         tg.cancel_scope.cancel()
+
+
+def put_lease(cluster, holder, seconds=15):
+    spec = {
+        "holderIdentity": holder,
+        "leaseDurationSeconds": seconds,
+        "renewTime": micro_time(STARTED + timedelta(seconds=current_time() % 10**6)),
+    }
+    cluster.put(LEASES, {"metadata": {"namespace": "kube-system", "name": "plndr-svcs-lock"}, "spec": spec})
+
+
+async def renew(cluster, holder, seconds):
+    for _ in range(seconds):
+        put_lease(cluster, holder)
+        await sleep(1)
+
+
+METALLB = {"pools": PoolPlaces(metallb="metallb-system")}
+
+
+async def test_node_of_metallb_leaves_the_lease_to_kube_vip(cluster):
+    """That kube-vip serves another class. It stops, and its Lease stays free for its return."""
+    put_lease(cluster, "n3")
+    async with new_pod(cluster, **METALLB) as node:
+        await renew(cluster, "n3", 5)
+        assert (held(node), node.source.status()["problems"]) == ([SHARED, LOCAL], [])
+        put_lease(cluster, "", 1)
+        await sleep(60)
+        assert held(node) == [SHARED, LOCAL]
+    assert not cluster.get(LEASES, "kube-system", "plndr-svcs-lock")["spec"].get("holderIdentity")
+
+
+async def test_node_of_metallb_waits_for_pods_of_kubevip(cluster):
+    put_lease(cluster, "n2_1-0123456789")
+    async with new_pod(cluster, **METALLB) as node:
+        await renew(cluster, "n2_1-0123456789", 30)
+        put_lease(cluster, "", 1)
+        await sleep(1)
+        assert SHARED not in held(node)
+        await renew(cluster, "n3_1-0123456789", 30)
+        assert SHARED not in held(node)
+        put_lease(cluster, "", 1)
+        await until(lambda: SHARED in held(node), 3)
+
+
+async def test_node_of_metallb_frees_an_earlier_releases_lease(cluster, tmp_path):
+    put_lease(cluster, RAFT_HOLDER, 2**31 - 1)
+    async with new_pod(cluster, **METALLB) as node:
+        await sleep(10)
+        assert SHARED in held(node)
+        assert cluster.get(LEASES, "kube-system", "plndr-svcs-lock")["spec"]["leaseDurationSeconds"] == 15
 
 
 @asynccontextmanager

@@ -90,6 +90,7 @@ class ServicesSource:
                 rng=rng,
                 memory=memory,
                 on_taken=self._on_taken,
+                only_waits=config.pools is not None and config.pools.metallb is not None,
             )
         self._translator = Translator(terms) if self._former is None else Translator(terms, self._former.may_hold)
         self._translator.set_held_elsewhere(frozenset(config.share.addresses if config.share is not None else ()))
