@@ -16,9 +16,8 @@ LIBRARY_VERSION: str = _SETTINGS["LIBRARY_VERSION"]
 URL: str = _SETTINGS["PROJECT_URL"]
 REGISTRY: str = _SETTINGS["IMAGE_REGISTRY"]
 
-#: Without a registry it is the full name that containerd makes of the manifests' `kubevip:VERSION`. From the short
-#: name, podman and buildah would make localhost/kubevip, which the kubelet does not find.
-IMAGE = f"{REGISTRY}/kubevip:{VERSION}" if REGISTRY else f"docker.io/library/kubevip:{VERSION}"
+#: The name in the manifests. No registry can have a name below .invalid.
+IMAGE = f"{REGISTRY or 'kubevip.invalid'}/kubevip:{VERSION}"
 
 #: The folder of each distribution but the root's.
 PARTS = [file.parent for it in ("core", "libs/*", "plugins/*") for file in sorted(ROOT.glob(f"{it}/pyproject.toml"))]

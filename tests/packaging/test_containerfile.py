@@ -17,6 +17,7 @@ import pytest
 
 from kubevip import __version__
 from kubevip_control_plane._manifest.pod import CAPABILITIES
+from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
 
 ROOT = Path(__file__).parents[2]
 
@@ -83,7 +84,7 @@ def test_make_image_uses_the_builder_that_answers(builder: str, export: str, tmp
         shutil.copy(ROOT / file, tmp_path / file)
     variables = {"PATH": f"{tmp_path}:{Path(sys.executable).parent}:/usr/bin:/bin", "KUBEVIP_COMMIT": "0123abcd"}
     subprocess.run([tmp_path / "tools/image", ""], env=variables, check=True, timeout=60)
-    name = f"docker.io/library/kubevip:{__version__}"  # containerd's full form of the name in the manifests
+    name = DEFAULT_IMAGE
     asked = (tmp_path / "asked").read_text().splitlines()
     labels = (
         f"--label org.opencontainers.image.version={__version__} --label org.opencontainers.image.revision=0123abcd"
@@ -193,4 +194,4 @@ def test_steps_of_the_containerfile_build_a_working_kubevip(tmp_path: Path) -> N
             check=False,
         )
         assert ran.returncode == 0, ran.stderr
-    assert f"image: kubevip:{__version__}\n" in ran.stdout
+    assert f"image: {DEFAULT_IMAGE}\n" in ran.stdout

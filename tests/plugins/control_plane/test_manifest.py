@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 import yaml
 
-from kubevip import Desired, Kind, NodeCheck, structure
+from kubevip import IMAGE_REGISTRY, Desired, Kind, NodeCheck, structure
 from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._check import credentials as _credentials
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane._installers import INSTALLERS
-from kubevip_control_plane._manifest.command import _wanted, configure
+from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, config_map_rights, election_rights
 from kubevip_election_k8s._config import LeaseConfig
@@ -50,6 +50,7 @@ EVERY = [
     ("daemonset", *SERVICES),
     ("daemonset", *SERVICES, "--election", "k8s"),
     ("daemonset", *SERVICES, "--local-policy", "--namespace", "shop"),
+    ("daemonset", *SERVICES, "--only-service-ports", "--load-balancer-class", "example.com/lan"),
     (*K8S, *SERVICES),
     (*RAFT, *SERVICES),
     ("deployment", "--namespace", "shop", "--interface", "eth0"),
@@ -71,7 +72,7 @@ def manifest(*arguments: str) -> dict[str, Any]:
     args = parser.parse_args(arguments)
     from kubevip_control_plane._manifest import objects as _objects
 
-    made: list[dict[str, Any]] = getattr(_objects, args.kind)(_wanted(args))
+    made: list[dict[str, Any]] = getattr(_objects, args.kind)(read_options(args))
     made = [it for it in made if it["metadata"]["name"] != "kubevip-reservations"]
     found = {it["kind"]: it for it in made}
     assert len(found) == len(made)
@@ -365,11 +366,12 @@ def test_another_setting_begins_a_roll_out() -> None:
 
 @pytest.mark.parametrize(
     ("options", "policy"),
-    [((), "Never"), (("--image", "kubevip"), "Never"), (("--image", "registry.example/kubevip:1"), None)],
+    [((), None), (("--image", "kubevip"), "Never"), (("--image", "registry.example/kubevip:1"), None)],
 )
 def test_node_pulls_only_an_image_that_the_user_named(options: tuple[str, ...], policy: str | None) -> None:
     spec = pod_of(manifest("pod", "--vip", "192.168.0.75", "--installer", "k3s", *options))
     assert [it.get("imagePullPolicy") for it in (*spec["containers"], *spec["initContainers"])] == [policy] * 3
+    assert options or spec["containers"][0]["image"].startswith(f"{IMAGE_REGISTRY or 'kubevip.invalid'}/")
 
 
 def test_pods_select_linux_and_a_deployment_leaves_dead_nodes() -> None:

@@ -10,7 +10,7 @@ from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._manifest import objects as _objects
-from kubevip_control_plane._manifest.command import _wanted, configure
+from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.rights import LIST_RIGHTS, POOL_RIGHTS, rules
 from kubevip_k8s.pools import read_pools
 from kubevip_source_file._reading import read_configuration
@@ -23,7 +23,7 @@ def manifest(*arguments):
     """Return the objects by kind and name."""
     parser = argparse.ArgumentParser()
     configure(parser)
-    objects = _objects.daemonset(_wanted(parser.parse_args(["daemonset", "--services", *arguments])))
+    objects = _objects.daemonset(read_options(parser.parse_args(["daemonset", "--services", *arguments])))
     return {(it["kind"], it["metadata"]["name"]): it for it in objects}
 
 

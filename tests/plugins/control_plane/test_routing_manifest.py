@@ -8,7 +8,7 @@ from kubevip import Kind
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._manifest import objects
-from kubevip_control_plane._manifest.command import _wanted, configure
+from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.pod import CONFIGURATION
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_k8s.plugin import K8S
@@ -21,7 +21,7 @@ REGISTRY = PluginRegistry.load(None)
 def manifest(line):
     parser = argparse.ArgumentParser()
     configure(parser)
-    return getattr(objects, line.split()[0])(_wanted(parser.parse_args(line.split())))
+    return getattr(objects, line.split()[0])(read_options(parser.parse_args(line.split())))
 
 
 def resolved(line):

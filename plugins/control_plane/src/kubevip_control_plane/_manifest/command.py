@@ -6,7 +6,6 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Mapping
-from importlib import metadata
 from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -17,6 +16,7 @@ from kubevip_control_plane._manifest.routing import add_options, read_routing
 from kubevip_control_plane._manifest.wanted import (
     API_PORT,
     BALANCES,
+    DEFAULT_IMAGE,
     METRICS,
     SERVICES_METRICS,
     TIMINGS,
@@ -56,11 +56,10 @@ _FLAGS = ("--controlplane", "--arp", "--bgp", "--table", "--wireguard", "--inClu
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the kinds of manifest and their options."""
-    version = metadata.version("kubevip-control-plane")
     kinds = parser.add_subparsers(dest="kind", required=True, metavar="KIND", parser_class=KindParser)
     for kind, purpose in _PURPOSES.items():
         it = kinds.add_parser(kind, help=purpose, description=f"{purpose[0].upper()}{purpose[1:]}.")
-        _add_common(it, kind, version)
+        _add_common(it, kind)
         if kind == "rbac":
             _add_policy(it)
         elif kind == "deployment":
@@ -85,7 +84,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_addresses(it)
 
 
-def _add_common(parser: argparse.ArgumentParser, kind: str, version: str) -> None:
+def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
     with_bgp = "; with --bgp-as: anycast, all fit nodes" if kind in ("pod", "daemonset") else ""
     parser.add_argument(
@@ -96,13 +95,12 @@ def _add_common(parser: argparse.ArgumentParser, kind: str, version: str) -> Non
         choices=[it.value for it in ElectionKind if it is not ElectionKind.ANYCAST or kind in ("pod", "daemonset")],
         help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {_WAYS[kind].value}{with_bgp})",
     )
-    image = f"kubevip:{version}"
     of_no_use = "no effect: rights name no image"
     parser.add_argument(
         "--image",
         metavar="REFERENCE",
-        default=image,
-        help=of_no_use if kind == "rbac" else f"the image to run (default: {image})",
+        default=DEFAULT_IMAGE,
+        help=of_no_use if kind == "rbac" else f"the image to run (default: {DEFAULT_IMAGE})",
     )
 
 
@@ -178,6 +176,16 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="with --services: excluded nodes hold the addresses that no other node can hold",
     )
+    parser.add_argument(
+        "--only-service-ports",
+        action="store_true",
+        help="with --services: close all other ports of a Service's address, such as sshd's (always with --metallb)",
+    )
+    parser.add_argument(
+        "--load-balancer-class",
+        metavar="NAME",
+        help="with --services: serve this class, and Services without one (default: kube-vip's, unless --metallb)",
+    )
     _add_policy(parser, "; with raft, which always does, take them over from Pods that elect by Leases")
 
 
@@ -226,7 +234,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
         "rbac": objects.rbac,
     }
     try:
-        wanted = _wanted(args)
+        wanted = read_options(args)
     except ValueError as error:
         print(f"kubevip manifest {args.kind}: {error}", file=sys.stderr)
         return USAGE_STATUS
@@ -241,7 +249,11 @@ def run(args: argparse.Namespace, client: Client) -> int:
     return 0
 
 
-def _wanted(args: argparse.Namespace) -> ManifestOptions:
+def read_options(args: argparse.Namespace) -> ManifestOptions:
+    """Return the options that the arguments stand for.
+
+    :raises ValueError: naming the option and the remedy.
+    """
     _refuse_empty(args)
     if args.kind == "daemonset" and args.local_policy and not args.services:
         raise ValueError("--local-policy: use it together with --services")
@@ -287,6 +299,8 @@ def _wanted(args: argparse.Namespace) -> ManifestOptions:
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),
+        only_service_ports=getattr(args, "only_service_ports", False),
+        load_balancer_class=getattr(args, "load_balancer_class", None),
         metrics=metrics,
         routing=routing,
     )

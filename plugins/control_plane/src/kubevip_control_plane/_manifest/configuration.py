@@ -10,8 +10,11 @@ from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, Manif
 #: kube-vip's names of the Leases, so that replacing kube-vip causes no second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
 
-#: With anycast only the cloud provider needs an election. Raft, if it ran before, has the usual Lease for good.
+#: With anycast only the cloud provider needs an election. Raft, if it ran before, may still have the usual Lease.
 PROVIDER_LEASE = "kubevip-cloud-provider"
+
+#: The class of Services that is served in the place of kube-vip's, with MetalLB's objects.
+OWN_CLASS = "kubevip.io/kubevip"
 
 _BY_BGP = ("address", "bgp")
 
@@ -87,7 +90,7 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
     With Leases the agents that give addresses use the Lease of the Services: so it is held before any Service exists,
     and the first Service need not wait for it.
     """
-    name, access = "cloud-provider", _own_server(wanted)
+    name, access, served = "cloud-provider", _own_server(wanted), _class(wanted)
     by = "raft"
     if wanted.election is not ElectionKind.RAFT:
         by, lease = name, SERVICES_LEASE if wanted.election is ElectionKind.K8S else PROVIDER_LEASE
@@ -95,13 +98,20 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
         written.setdefault("elections", {})[name] = election
     written.setdefault("groups", {})[name] = {"election": by}
     if wanted.uses_dhcp:
-        written.setdefault("agents", {})["dhcp"] = {"group": name, "interface": wanted.interface, **access}
+        written.setdefault("agents", {})["dhcp"] = {"group": name, "interface": wanted.interface, **served, **access}
     if not wanted.gives_addresses:
         return
     pools = _pool_places(wanted)
-    written.setdefault("agents", {})[name] = {"group": name, "entries": wanted.has_namespace_lists, **pools, **access}
+    agent = {"group": name, "entries": wanted.has_namespace_lists, **pools, **served, **access}
+    written.setdefault("agents", {})[name] = agent
     if wanted.is_balanced_by_kubevip:
         written["agents"]["starboard"] = {**pools, **access}
+
+
+def _class(wanted: ManifestOptions) -> Json:
+    """Return the key for the class of Services. MetalLB leaves kube-vip's class alone, and a kube-vip may serve it."""
+    name = wanted.load_balancer_class or (None if wanted.metallb is None else OWN_CLASS)
+    return {} if name is None else {"loadBalancerClass": name}
 
 
 def _pool_places(wanted: ManifestOptions) -> Json:
@@ -116,12 +126,14 @@ def _own_server(wanted: ManifestOptions) -> Json:
 
 
 def _services(wanted: ManifestOptions) -> Json:
-    source: Json = {"mode": "services"}
+    source: Json = {"mode": "services", **_class(wanted)}
     if wanted.gives_addresses:
         source |= {"onlyAllocated": True, "pools": _pool_places(wanted)}
     if wanted.is_balanced_by_kubevip:
         # the kernel needs no socket, so a Service's port never meets a port of the node; and it can keep the client
         source |= {"balance": "kubevip", "proxy": "nft"}
+    if wanted.only_service_ports or wanted.metallb is not None:  # MetalLB puts no address on a device
+        source["onlyServicePorts"] = True
     if wanted.addresses:
         source["addresses"] = [str(it) for it in wanted.addresses]
     if wanted.interface != "auto":

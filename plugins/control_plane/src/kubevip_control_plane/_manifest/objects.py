@@ -35,6 +35,7 @@ from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
 from kubevip_control_plane._manifest.pools import RESERVATIONS, pool_data
 from kubevip_control_plane._manifest.rights import (
     LIST_RIGHTS,
+    METALLB_KIND_RIGHTS,
     METALLB_RIGHTS,
     NAMESPACE_RIGHT,
     NODE_RIGHTS,
@@ -165,6 +166,7 @@ def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False)
         *SERVICE_RIGHTS,
         *(NODE_RIGHTS if follows_nodes or wanted.gives_addresses else ()),
         *((NAMESPACE_RIGHT,) if wanted.gives_addresses else ()),
+        *(METALLB_KIND_RIGHTS if wanted.metallb is not None else ()),
         *(LIST_RIGHTS if wanted.has_namespace_lists else ()),
     )
 

@@ -155,6 +155,7 @@ def _spec(
             _NODE_NAME,
             {"name": "KUBEVIP_STATE_DIR", "value": STATE_FOLDER},
             *([{"name": "KUBEVIP_INSTANCE", "value": part.instance}] if part.instance else []),
+            *(_namespaces(wanted) if wanted.has_configuration and not wanted.is_static else []),
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
         "securityContext": _security(*CAPABILITIES),
@@ -178,6 +179,14 @@ def _spec(
         "containers": [container],
         "volumes": [volume for volume, _ in volumes],
     }
+
+
+def _namespaces(wanted: ManifestOptions) -> list[Json]:
+    """Return the variables by which a Pod finds its objects after a tool has moved them to another namespace."""
+    return [
+        {"name": "KUBEVIP_MANIFEST_NAMESPACE", "value": wanted.namespace},
+        {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
+    ]
 
 
 def _image(reference: str) -> Json:

@@ -61,7 +61,7 @@ def takeover_rights(lease: str) -> tuple[Right, ...]:
             group=_LEASES,
             resource="leases",
             verbs=("create", "get", "list", "watch", "update", "patch"),
-            why="take it for good, with a PUT where there is none; until then Pods that elect by it have this account",
+            why="take it over, with a PUT where there is none; until then Pods that elect by it have this account",
             names=(lease,),
         ),
     )
@@ -131,7 +131,7 @@ SERVICE_RIGHTS: tuple[Right, ...] = (
         group="",
         resource="services/status",
         verbs=("patch",),
-        why="write the address of a service, with its annotation and finalizer",
+        why="write the address of a service, with its annotations; remove an old finalizer",
     ),
     Right(
         group="discovery.k8s.io",
@@ -163,12 +163,14 @@ POOL_RIGHTS = (
     ),
 )
 
-#: The rights in MetalLB's namespace to read its objects.
+#: The rights to MetalLB's own kinds. They hold across the cluster, so they outlast a move of the manifest.
+METALLB_KIND_RIGHTS = tuple(
+    Right(group="metallb.io", resource=it, verbs=("list", "watch"), why="read pools, advertisements and peers")
+    for it in ("ipaddresspools", "l2advertisements", "bgpadvertisements", "bgppeers", "bfdprofiles", "communities")
+)
+
+#: The rights in MetalLB's namespace.
 METALLB_RIGHTS = (
-    *(
-        Right(group="metallb.io", resource=it, verbs=("list", "watch"), why="read pools, advertisements and peers")
-        for it in ("ipaddresspools", "l2advertisements", "bgpadvertisements", "bgppeers", "bfdprofiles", "communities")
-    ),
     Right(group="", resource="configmaps", verbs=("list", "watch"), why="read the format of MetalLB before 0.13"),
     Right(group="", resource="secrets", verbs=("list", "watch"), why="read the passwords of peers"),
 )

@@ -8,11 +8,14 @@ from ipaddress import ip_address
 
 from attrs import frozen
 
-from kubevip import IPAddress
+from kubevip import IMAGE_REGISTRY, IPAddress, __version__
 from kubevip_control_plane._installers import INSTALLERS, TALOS, Installer
 from kubevip_control_plane._manifest.parts import INSTANCES
 from kubevip_control_plane._manifest.pools import Network, Pool
 from kubevip_control_plane._manifest.routing import Routing
+
+#: No registry can have a name below .invalid (RFC 6761 6.4), so a node that lacks the image pulls no stranger's.
+DEFAULT_IMAGE = f"{IMAGE_REGISTRY or 'kubevip.invalid'}/kubevip:{__version__}"
 
 #: The load balancers for Services.
 BALANCES = ("kube-proxy", "kubevip")
@@ -82,6 +85,10 @@ class ManifestOptions:
     """Each Service of externalTrafficPolicy Local has a Lease of its own, or had one before the change to raft."""
     is_last_resort: bool = False
     """Excluded nodes hold the addresses that no other node can hold."""
+    only_service_ports: bool = False
+    """The node's own servers do not answer at a Service's address."""
+    load_balancer_class: str | None = None
+    """The class of Services to serve beside those without a class; None: the usual one."""
     metrics: str | None = None
     """The address and port at which each Pod serves metrics."""
     routing: Routing | None = None
@@ -98,7 +105,7 @@ class ManifestOptions:
         if self.namespace in INSTANCES:
             raise ValueError(f"--namespace: {self.namespace} is what an instance of kubevip is called; name another")
         if not re.fullmatch(r"[\w.:/@-]{1,255}", self.image, re.ASCII):
-            raise ValueError(f"--image: expected a reference such as kubevip:0.1.0, got {self.image!r}")
+            raise ValueError(f"--image: expected a reference such as {DEFAULT_IMAGE}, got {self.image!r}")
         if not _INTERFACE.fullmatch(self.interface):
             raise ValueError(
                 f'--interface: expected auto or the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got '
@@ -125,10 +132,23 @@ class ManifestOptions:
         self._check_cluster()
         if self.is_last_resort and not self.finds_nodes:
             raise ValueError("--last-resort: use it together with --services and raft, and without --vip")
+        self._check_served()
         self._check_pools()
         self._check_metrics()
         if not 1 <= self.replicas <= 100:
             raise ValueError(f"--replicas: expected 1-100, got {self.replicas}")
+
+    def _check_served(self) -> None:
+        """Check the options that say which Services and ports are served.
+
+        :raises ValueError: naming the option and the remedy.
+        """
+        if self.only_service_ports and not self.is_services:
+            raise ValueError("--only-service-ports: use it together with --services")
+        if (name := self.load_balancer_class) is not None and not self.is_services:
+            raise ValueError("--load-balancer-class: use it together with --services")
+        if name is not None and not re.fullmatch(r"([a-z0-9.-]{1,253}/)?\w([\w.-]{0,61}\w)?", name, re.ASCII):
+            raise ValueError(f"--load-balancer-class: expected a name such as example.com/lan, got {name!r}")
 
     def _check_routing(self) -> None:
         """Check the options of BGP against the others.
