@@ -32,7 +32,7 @@ CONFIGURATION = "\n".join(
     page.read_text()
     for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md", DOCS / "dhcp.md")
 )
-COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools")]
+COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools", "removal")]
 COMMAND_PAGES.append((DOCS.parent / "plugins/lab/README.md").read_text())
 COMMANDS = "\n".join(COMMAND_PAGES)
 

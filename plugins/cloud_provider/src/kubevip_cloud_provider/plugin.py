@@ -1,4 +1,4 @@
-"""The agent "cloud-provider", which gives Services of type LoadBalancer their addresses; and `kubevip pools`."""
+"""The agent "cloud-provider", which gives Services their addresses; `kubevip pools` and `kubevip uninstall`."""
 
 from __future__ import annotations
 
@@ -98,6 +98,20 @@ def show_pools(args: argparse.Namespace, client: Client) -> int:
     return run_pools(args)
 
 
+def configure_uninstall(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `kubevip uninstall`."""
+    from kubevip_cloud_provider._removal.command import configure
+
+    configure(parser)
+
+
+def uninstall(args: argparse.Namespace, client: Client) -> int:
+    """Remove kubevip's traces from a cluster."""
+    from kubevip_cloud_provider._removal.command import run_uninstall
+
+    return run_uninstall(args)
+
+
 CLOUD_PROVIDER = Provider(
     name=NAME,
     summary="Give Services of type LoadBalancer their addresses, from pools in a ConfigMap",
@@ -125,6 +139,13 @@ POOLS = Command(
     run=show_pools,
 )
 
+UNINSTALL = Command(
+    name="uninstall",
+    summary="Remove what kubevip has written into a Kubernetes cluster, after its manifest was deleted",
+    configure=configure_uninstall,
+    run=uninstall,
+)
+
 
 @hookimpl
 def kubevip_agents() -> Iterable[AgentProvider]:
@@ -140,5 +161,6 @@ def kubevip_config_sources() -> Iterable[SourceProvider]:
 
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
-    """Provide `kubevip pools`."""
+    """Provide `kubevip pools` and `kubevip uninstall`."""
     yield POOLS
+    yield UNINSTALL

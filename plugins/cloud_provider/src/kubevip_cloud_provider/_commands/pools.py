@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import sys
-from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -17,6 +15,7 @@ from kubevip.errors import KubevipError
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._allocation.claim import show_addresses
 from kubevip_cloud_provider._allocation.overview import Overview, overview
+from kubevip_cloud_provider._cluster.kubeconfig import add_kubeconfig_options, find_kubeconfig
 from kubevip_cloud_provider._cluster.view import View
 from kubevip_cloud_provider._config import CloudProviderConfig
 from kubevip_k8s import ApiError, open_api
@@ -36,13 +35,7 @@ ANSWER_SECONDS = 30.0
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options."""
     parser.add_argument("--json", action="store_true", help="print JSON")
-    parser.add_argument(
-        "--kubeconfig",
-        metavar="FILE",
-        type=Path,
-        help="a file of kubectl's format (default: KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
-    )
-    parser.add_argument("--context", metavar="NAME", help="one of its contexts (default: its current one)")
+    add_kubeconfig_options(parser)
     parser.add_argument(
         "--namespace",
         metavar="NAME",
@@ -75,7 +68,7 @@ def run_pools(args: argparse.Namespace) -> int:
             entries=False,
             context=args.context,
         )
-        found = run(_ask, evolve(config, kubeconfig=args.kubeconfig or _default_kubeconfig()))
+        found = run(_ask, evolve(config, kubeconfig=find_kubeconfig(args)))
     except (KubevipError, ValueError) as error:
         print(f"kubevip pools: {error}", file=sys.stderr)
         return 1
@@ -84,18 +77,6 @@ def run_pools(args: argparse.Namespace) -> int:
     else:
         print("\n".join(as_lines(found, config.pool_names)))
     return 0
-
-
-def _default_kubeconfig() -> Path | None:
-    """Return kubectl's default file; None where KUBECONFIG or a Pod's service account gives the access.
-
-    :raises KubevipError: none of the three exists.
-    """
-    if os.environ.get("KUBECONFIG") or os.environ.get("KUBERNETES_SERVICE_HOST"):
-        return None
-    if not os.path.exists(default := os.path.expanduser("~/.kube/config")):
-        raise KubevipError(f"there is no {default}: name a file of kubectl's format with --kubeconfig or KUBECONFIG")
-    return Path(default)
 
 
 async def _ask(config: CloudProviderConfig) -> Overview:
