@@ -42,7 +42,10 @@ RELEASED := 9db9d400
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
 	@$(BIN)/python -m pytest --timeout 5400 --verbose --capture no $(ARGS) \
-		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager))
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager removal))
+
+chart: setup     ## Write the Helm chart and the plain manifests into dist/
+	@$(BIN)/python tools/manifests.py dist
 
 test-machines: setup ## As root: the commands of bare-metal.md on a virtual machine, beside real firewalls; see tools/machines
 	@tools/machines/machines prepare
@@ -66,7 +69,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/project.py tools/distributions.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 

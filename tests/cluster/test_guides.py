@@ -6,7 +6,10 @@ from datetime import datetime
 import pytest
 from tests.cluster.cluster import CLIENT, SERVICES_STATE, VIP, documented, eventually, is_ready
 
-QUICK_START = documented("kubernetes.md", "kubevip manifest daemonset --services --pool")
+#: These tests probe by ping, which the closed ports would drop.
+QUICK_START = documented("kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
+    " --only-service-ports", ""
+)
 
 
 @pytest.fixture(scope="module")

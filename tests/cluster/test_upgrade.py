@@ -55,3 +55,26 @@ def test_service_stays_while_kube_proxy_takes_over_balancing(cluster):
     cluster.wait_for_voters(3, SERVICES_STATE)
     (ingress,) = cluster.get("service shop")["status"]["loadBalancer"]["ingress"]
     assert (ingress["ip"], ingress["ipMode"]) == (address, "VIP")
+
+
+def test_upgrade_mends_the_lease_and_the_service(cluster):
+    lease = eventually(
+        lambda: cluster.get("-n kube-system lease plndr-svcs-lock")["metadata"].get("ownerReferences"), "an owner"
+    )
+    assert [it["name"] for it in lease] == ["kubevip-services"]
+    eventually(lambda: "finalizers" not in cluster.get("service shop")["metadata"], "no finalizer")
+    assert "kube-vip.io/loadbalancerIPs" not in cluster.get("service shop")["metadata"]["annotations"]
+
+
+def test_services_keep_their_addresses_on_the_way_back(cluster):
+    """The release has never seen the second Service, and its Pods first run with today's configuration."""
+    cluster.kubectl("expose deployment shop --name later --type LoadBalancer --port 80")
+    before = [cluster.address_of(it) for it in ("shop", "later")]
+    eventually(lambda: cluster.ask(before[1]), "an answer")
+    with cluster.watching("http", before[1]) as seen:
+        cluster.kubectl("-n kube-system rollout undo daemonset/kubevip-services")
+        cluster.wait_for_roll_out()
+        cluster.kubectl("apply -f -", input=released(cluster, "n1", SERVICES))
+        cluster.wait_for_roll_out()
+    assert seen["longest"] <= 3
+    assert [cluster.address_of(it) for it in ("shop", "later")] == before

@@ -1,0 +1,170 @@
+"""The real helm renders the chart to the objects that `kubevip manifest` prints."""
+
+import json
+import subprocess
+import tarfile
+from hashlib import sha256
+from itertools import combinations, product
+from random import Random
+
+import pytest
+import yaml
+from tests.packaging.helm import helm_command, needs_helm, write_chart
+
+from kubevip import __version__
+from kubevip._cli.main import main
+
+pytestmark = [needs_helm, pytest.mark.slow]
+
+PEER = {"address": "192.168.0.1", "asn": 4200000000}
+BGP = "--bgp-as 65001 --bgp-peer 192.168.0.1=4200000000"
+#: Each row has values that exclude one another, each with its options.
+ROWS = [
+    [
+        ({"vip": "192.168.0.75"}, "--vip 192.168.0.75"),
+        *(
+            ({"vip": "2001:db8::75/64", "installer": it}, f"--vip 2001:db8::75/64 --installer {it}")
+            for it in ("k3s", "rke2", "k0s", "talos")
+        ),
+    ],
+    [
+        (
+            {"pools": {"global": "192.168.0.96/27", "shop": "10.1.0.0/29,2001:db8:1::/120"}},
+            "--pool global=192.168.0.96/27 --pool shop=10.1.0.0/29,2001:db8:1::/120",
+        ),
+        ({"existingPools": True}, "--existing-pools"),
+    ],
+    [({"metallb": True}, "--metallb"), ({"metallb": "123"}, "--metallb 123")],
+    [
+        ({"bgp": {"asn": 65001, "peers": [PEER], "communities": ["65000:1"]}}, f"{BGP} --bgp-community 65000:1"),
+        ({"bgp": {"asn": 65001, "peers": [PEER], "secret": "router"}}, f"{BGP} --bgp-secret router"),
+    ],
+    [({"metrics": True}, "--metrics")],
+    [({"interface": "eth1.7"}, "--interface eth1.7")],
+    [({"lastResort": True}, "--last-resort")],
+    [({"onlyServicePorts": True}, "--only-service-ports")],
+    [
+        (
+            {"image": {"repository": "registry.example:5000/kubevip", "tag": "1"}},
+            "--image registry.example:5000/kubevip:1",
+        )
+    ],
+    [({}, "--namespace no")],
+]
+
+
+def covering():
+    """Return few choices, one or none of each row, in which any two entries of the rows come together."""
+    rows = [[None, *range(len(row))] for row in ROWS]
+    missing = {((a, x), (b, y)) for a, b in combinations(range(len(rows)), 2) for x, y in product(rows[a], rows[b])}
+    rng, chosen = Random(1), []
+    while missing:
+        tried = [[rng.choice(row) for row in rows] for _ in range(20)]
+        chosen.append(max(tried, key=lambda it: len(missing.intersection(combinations(enumerate(it), 2)))))
+        missing.difference_update(combinations(enumerate(chosen[-1]), 2))
+    alone = [[at if number == row else None for number in range(len(rows))] for row in range(4) for at in (0, 1)]
+    return [[ROWS[row][at] for row, at in enumerate(it) if at is not None] for it in (*alone, *chosen)]
+
+
+@pytest.fixture(scope="module")
+def chart(tmp_path_factory):
+    return write_chart(tmp_path_factory.mktemp("chart"))
+
+
+def template(chart, values, namespace="kube-system"):
+    command = helm_command(chart.parent, "template", "kubevip", chart, "--namespace", namespace, "--values", "-")
+    return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
+
+
+def objects_of(text):
+    """Return the objects by kind and name, with the configuration parsed: helm writes it in another layout."""
+    found = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all(text) if it}
+    (data,) = (it["data"] for it in found.values() if "config.yaml" in it.get("data", ()))
+    (pod,) = (it["spec"]["template"] for it in found.values() if it["kind"] == "DaemonSet")
+    digest = pod["metadata"]["annotations"].pop("kubevip.io/config-digest")
+    assert digest == sha256(data["config.yaml"].encode()).hexdigest()[:8]
+    data["config.yaml"] = yaml.safe_load(data["config.yaml"])
+    return found
+
+
+def test_helm_template_equals_kubevip_manifest(chart, capsys):
+    """Where the command refuses the options, the chart refuses the values."""
+    compared = 0
+    for choice in covering():
+        values = {key: value for some, _ in choice for key, value in some.items()}
+        options = " ".join(text for _, text in choice).split()
+        if "vip" not in values or values.keys() & {"pools", "existingPools", "metallb"}:
+            options.append("--services")
+        if "vip" in values and "bgp" not in values:
+            options += ["--election", "k8s"]
+        while True:
+            status = main(["manifest", "daemonset", *options])
+            printed, rendered = capsys.readouterr(), template(chart, values, "no" if "no" in options else "kube-system")
+            assert bool(rendered.returncode) == bool(status), (options, rendered.stderr)
+            if not status:
+                break
+            option = printed.err.split(": ")[1]  # go on without it
+            key = next(key for some, text in choice if text.split()[0] == option for key in some)
+            del values[key]
+            options = [it for it in options if it not in (option, "123")]
+            if "vip" in values and not values.keys() & {"pools", "existingPools", "metallb"}:
+                options = [it for it in options if it != "--services"]
+        assert objects_of(rendered.stdout) == objects_of(printed.out), options
+        compared += 1
+    assert compared > 20
+
+
+def test_other_values_reach_the_pod_and_its_configuration(chart):
+    of_pod = {"nodeSelector": {"edge": "yes"}, "tolerations": [{"key": "a"}], "imagePullSecrets": [{"name": "b"}]}
+    resources = {"limits": {"memory": "1Gi"}}
+    config = {
+        "elections": {"raft": {"timing": "relaxed"}},
+        "sources": {"k8s": {"onlyAllocated": False, "drainWhen": ["excluded"]}},
+    }
+    values = {"pools": {"global": "10.0.0.1-10.0.0.9"}, "image": {"pullPolicy": "Always"}, "resources": resources}
+    found = objects_of(template(chart, values | of_pod | {"config": config}).stdout)
+    usual = objects_of(template(chart, {"pools": values["pools"]}).stdout)
+    pod = usual["DaemonSet", "kubevip-services"]["spec"]["template"]["spec"]
+    pod |= of_pod
+    pod["containers"][0] |= {"resources": resources, "imagePullPolicy": "Always"}
+    file = usual["ConfigMap", "kubevip-services"]["data"]["config.yaml"]
+    file["elections"]["raft"]["timing"] = "relaxed"
+    file["sources"]["k8s"] |= config["sources"]["k8s"]
+    assert found == usual
+    assert found["ConfigMap", "kubevip-pools"]["data"] == {"range-global": "10.0.0.1-10.0.0.9"}
+
+
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"pool": {"global": "10.0.0.0/29"}}, "pool"),
+        ({"pools": {"global": "lan"}}, "global"),
+        ({"pools": {"global": "10.0.0.0/29", "shop": "10.0.1.1-10.0.1.9"}}, "pools.shop"),
+        ({"vip": "api.example"}, "vip"),
+        ({"bgp": {"asn": 65001}}, "peers"),
+        ({"image": {"repository": "kubevip"}}, "repository"),  # a node would ask Docker Hub for it
+    ],
+)
+def test_chart_refuses_a_wrong_value_by_name(chart, values, named):
+    done = template(chart, values)
+    assert (done.returncode, named in done.stderr) == (1, True), done.stderr
+
+
+def test_chart_passes_lint_and_bears_the_version(chart):
+    subprocess.run(helm_command(chart.parent, "lint", "--strict", chart), check=True, capture_output=True)
+    with tarfile.open(chart) as archive:
+        about, values, schema = (
+            yaml.safe_load(archive.extractfile(f"kubevip/{it}"))
+            for it in ("Chart.yaml", "values.yaml", "values.schema.json")
+        )
+    assert (about["version"], about["appVersion"]) == (__version__, __version__)
+    assert schema["properties"].keys() - values.keys() == {"global", "enabled"}
+
+
+def test_plain_manifests_are_what_their_first_line_prints(chart, capsys):
+    files = sorted(chart.parent.glob("kubevip-*.yaml"))
+    assert len(files) == 4
+    for file in files:
+        command, _, text = file.read_text().split("\n", 2)
+        assert main(command.split()[2:]) == 0
+        assert capsys.readouterr().out == text

@@ -1,0 +1,1 @@
+"""The Helm chart: its static files, and the code that makes its templates."""

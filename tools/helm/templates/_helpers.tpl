@@ -1,0 +1,45 @@
+{{/* The switches that the other templates branch on. */}}
+{{- define "kubevip.switches" -}}
+vip: {{ not (empty .Values.vip) }}
+otherInstaller: {{ and (not (empty .Values.vip)) (ne .Values.installer "kubeadm") }}
+pools: {{ not (empty .Values.pools) }}
+existingPools: {{ and (not (empty .Values.existingPools)) (empty .Values.pools) }}
+metallb: {{ not (empty .Values.metallb) }}
+bgp: {{ not (empty .Values.bgp) }}
+bgpSecret: {{ not (empty (.Values.bgp).secret) }}
+metrics: {{ not (empty .Values.metrics) }}
+interface: {{ ne (.Values.interface | default "auto") "auto" }}
+lastResort: {{ not (empty .Values.lastResort) }}
+onlyServicePorts: {{ not (empty .Values.onlyServicePorts) }}
+kubeSystem: {{ eq .Release.Namespace "kube-system" }}
+{{- end }}
+
+{{- define "kubevip.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{- define "kubevip.metallb" -}}
+{{ kindIs "string" .Values.metallb | ternary .Values.metallb "metallb-system" }}
+{{- end }}
+
+{{/* The section of the announcer, as JSON. */}}
+{{- define "kubevip.bgp" -}}
+{{- $section := omit (deepCopy .Values.bgp) "secret" }}
+{{- if .Values.bgp.secret }}
+{{- range $section.peers }}{{ $_ := set . "passwordFile" "@PASSWORD_FILE@" }}{{ end }}
+{{- end }}
+{{- toJson $section }}
+{{- end }}
+
+{{/* The data of the ConfigMap of pools, as JSON. */}}
+{{- define "kubevip.pools" -}}
+{{- $data := dict }}
+{{- range $namespace, $addresses := .Values.pools }}
+{{- $isRange := contains "-" $addresses }}
+{{- if and $isRange $.Values.pools.global (not (contains "-" $.Values.pools.global)) }}
+{{- fail (printf "pools.%s: write it as networks, or pools.global as a range; a global network hides every range" $namespace) }}
+{{- end }}
+{{- $_ := set $data (printf "%s-%s" (ternary "range" "cidr" $isRange) $namespace) $addresses }}
+{{- end }}
+{{- toJson $data }}
+{{- end }}
