@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 from anyio import fail_after, sleep
@@ -228,3 +228,19 @@ async def test_holder_writes_its_name_into_the_service():
 def test_annotations_of_dhcp_are_known_with_a_lease(address, warnings):
     asking = service(ip=address, annotations={"hwaddr": "00:00:6c:12:34:56", "loadbalancerHostname": "shop"})
     assert len(request_of(asking, Rules()).problems) == warnings
+
+
+@pytest.mark.parametrize("limit", [{"only_allocated": True}, {"permitted": (ip_network("10.0.0.0/8"),)}])
+def test_shared_address_needs_no_pool_and_no_network(limit):
+    rules = Rules(shared=(ip_address(A),), **limit)
+    assert [request_of(service(ip=it), rules).addresses for it in (A, B)] == [(ip_address(A),), ()]
+
+
+async def test_service_loses_its_status_with_the_port_of_the_api():
+    cluster = cluster_with(service())
+    async with following(cluster, share=Share(addresses=(ip_address(A),))):
+        await sleep(30)
+        assert ingress_addresses(stored(cluster))
+        cluster.put(SERVICES, apply_patch(stored(cluster), {"spec": {"ports": port(6443)}}))
+        await sleep(2)
+        assert not ingress_addresses(stored(cluster))

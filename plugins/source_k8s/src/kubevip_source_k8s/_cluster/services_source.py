@@ -77,6 +77,7 @@ class ServicesSource:
             has_leases=config.lease_per_service,
             has_egress=config.egress,
             has_events=config.events,
+            shared=config.share.addresses if config.share is not None else (),
         )
         self._scopes = [Scope(api, config, namespace, rng, memory) for namespace in config.namespaces or (None,)]
         self._endpoint_index = EndpointIndex()
@@ -93,7 +94,7 @@ class ServicesSource:
                 only_waits=config.pools is not None and config.pools.metallb is not None,
             )
         self._translator = Translator(terms) if self._former is None else Translator(terms, self._former.may_hold)
-        self._translator.set_held_elsewhere(frozenset(config.share.addresses if config.share is not None else ()))
+        self._translator.set_held_elsewhere(frozenset(self._rules.shared))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
         self._publication: Publication = Publication(

@@ -101,7 +101,8 @@ class Rules:
     clients, and keep each at one endpoint; kube-proxy does both by itself. `hides_clients`: the proxy opens TCP
     connections of its own. `one_per_family`: a Service gets a second address of a family only if its status has that
     already. `has_leases`: each Service has a Lease. `has_egress`: the annotations of egress count. Without
-    `has_events`, only the log can name a Service that another load balancer served.
+    `has_events`, only the log can name a Service that another load balancer served. A Service may ask for the
+    `shared` addresses despite `permitted` and `only_allocated`.
     """
 
     load_balancer_class: str = KUBE_VIP_CLASS
@@ -115,6 +116,7 @@ class Rules:
     has_leases: bool = False
     has_egress: bool = False
     has_events: bool = True
+    shared: tuple[IPAddress, ...] = ()
 
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
@@ -183,9 +185,10 @@ class _Reader:
     def _requested(self, rules: Rules) -> tuple[tuple[str, ...], str]:
         """Return the field that names the Service's addresses, and its text; an empty text if none does."""
         service, path = self._service, ("status", "conditions")
-        if rules.only_allocated:
-            return path, BY_DHCP if asks_for_dhcp(service) else allocated_addresses(service)
         found = find_request(service)
+        is_shared = {it.strip() for it in found[1].split(",")} <= set(map(str, rules.shared))
+        if rules.only_allocated and not is_shared:
+            return path, BY_DHCP if asks_for_dhcp(service) else allocated_addresses(service)
         return found if found[1] else (path, allocated_addresses(service))
 
     def addresses(self, rules: Rules) -> Iterator[IPAddress]:
@@ -204,7 +207,7 @@ class _Reader:
         seen: set[IPAddress] = set()
         for part in filter(None, (leased_address(self._service) if it == BY_DHCP else it for it in parts)):
             try:
-                address = read_address(part, rules.permitted)
+                address = read_address(part, () if part in map(str, rules.shared) else rules.permitted)
                 if not rules.balances:
                     self._check_family(address)
             except ValueError as error:
