@@ -121,8 +121,11 @@ PRINTED = {
     "deployment": (_objects.deployment(WANTED), DEPLOYMENT),
     "daemonset": (_objects.daemonset(BY_LEASE), standing("shop", "plndr-cp-lock")),
     "daemonset for Services": (_objects.daemonset(FOR_SERVICES), FINDING),
-    "daemonset for Services by Leases": (_objects.daemonset(evolve(FOR_SERVICES, election=ElectionKind.K8S)), SERVING),
-    "daemonset for Services beside virtual IPs": (_objects.daemonset(BESIDE_VIPS), RBAC),
+    "daemonset for Services by Leases": (
+        _objects.daemonset(evolve(FOR_SERVICES, election=ElectionKind.K8S)),
+        [*SERVING, *following(NODES, None)],
+    ),
+    "daemonset for Services beside virtual IPs": (_objects.daemonset(BESIDE_VIPS), [*RBAC, *following(NODES, None)]),
     "rbac": (_objects.rbac(BY_LEASE), RBAC),
     "rbac of the policy Local": (_objects.rbac(evolve(BY_LEASE, is_local_policy=True)), RBAC_LOCAL),
     "rbac beside raft": (_objects.rbac(WANTED), [call for call in SERVING if call.resource is not LEASES]),

@@ -141,6 +141,8 @@ def _services(wanted: ManifestOptions) -> Json:
     lease = f"{wanted.namespace}/{SERVICES_LEASE}"
     if wanted.election is ElectionKind.K8S:
         source["lease"] = lease
+        if not wanted.is_static:  # a static Pod may not list Nodes
+            source["drainWhen"] = ["cordoned"]
     elif wanted.election is ElectionKind.ANYCAST:
         source["election"] = "anycast"
     else:

@@ -136,11 +136,13 @@ def _roles(wanted: ManifestOptions, part: Installation) -> tuple[Json, ...]:
     """Return the rights of a DaemonSet: for the Leases that it elects by, and for Services where it serves them."""
     leases = (CONTROL_PLANE_LEASE,) if part is CONTROL_PLANE and wanted.election is ElectionKind.K8S else ()
     if wanted.is_services:
-        return _service_roles(wanted, part, leases)
+        return _service_roles(wanted, part, leases, follows_nodes=True)
     return _role(wanted, part, election_rights(*leases))
 
 
-def _service_roles(wanted: ManifestOptions, part: Installation, leases: Sequence[str]) -> tuple[Json, ...]:
+def _service_roles(
+    wanted: ManifestOptions, part: Installation, leases: Sequence[str], *, follows_nodes: bool = False
+) -> tuple[Json, ...]:
     """Return the rights to serve Services, and to stand for their Leases and for further ones.
 
     Nodes that elect among themselves take their Lease over from Pods of the same account that stand for it.
@@ -154,7 +156,7 @@ def _service_roles(wanted: ManifestOptions, part: Installation, leases: Sequence
         *(group_rights(GROUP_SECRET) if wanted.finds_nodes else ()),
         *(POOL_RIGHTS if wanted.gives_addresses else ()),
     )
-    to_serve = _rights_to_services(wanted, follows_nodes=is_raft or wanted.routing is not None)
+    to_serve = _rights_to_services(wanted, follows_nodes=follows_nodes or wanted.routing is not None)
     return (
         *(_role(wanted, part, in_namespace) if in_namespace else ()),
         *_role(wanted, part, to_serve, is_cluster_wide=True),
