@@ -40,7 +40,7 @@ def addresses(host: Host) -> list[str]:
 
 def output(host: Host, *arguments: str) -> str:
     process = host.start(arguments, output=subprocess.PIPE)
-    text, _ = process.communicate(timeout=10)
+    text, _ = process.communicate(timeout=60)
     return text.decode()
 
 

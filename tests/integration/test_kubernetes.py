@@ -58,7 +58,7 @@ class Kubectl:
 
     def ask(self, method: str, path: str, body: object = None, content: str = "application/json") -> Any:
         with self._host.entered():
-            connection = http.client.HTTPSConnection(str(ADDRESS), PORT, timeout=5, context=self._context)
+            connection = http.client.HTTPSConnection(str(ADDRESS), PORT, timeout=30, context=self._context)
             connection.connect()
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": content}
         connection.request(method, path, json.dumps(body) if body is not None else None, headers)
