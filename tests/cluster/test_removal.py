@@ -75,7 +75,7 @@ def test_chart_keeps_the_address_through_upgrade_and_rollback(cluster):
             at_home(cluster, line)
             cluster.wait_for_roll_out()
             assert eventually(lambda: cluster.ask(address), "an answer")
-            assert cluster.address_of("shop") == address
+            assert (cluster.address_of("shop"), bool(cluster.holder(address))) == (address, True)
 
 
 def test_uninstalled_chart_leaves_lease_and_service_free(cluster):
@@ -94,6 +94,7 @@ def test_pods_by_a_lease_serve_after_pods_by_raft(cluster):
         cluster.sh("n1", BY_MANIFEST.replace(" | ", " --election k8s | "))
         cluster.wait_for_roll_out()
         eventually(lambda: holder_of_lease(cluster).startswith("n"), "a node as the holder")
+        cluster.holder(address)
         eventually(lambda: cluster.ask(address), "an answer")
     cluster.sh("n1", BY_MANIFEST)
     cluster.wait_for_roll_out()

@@ -38,7 +38,7 @@ def test_kubevip_nodes_are_no_strangers(record: Record | None) -> None:
 def test_status_says_how_to_elect_by_a_lease_again_that_raft_has() -> None:
     warning = warning_about(LEASE, Record(holder=RAFT_HOLDER, duration_seconds=2**31 - 1))
     assert warning.startswith(
-        "Lease kube-system/lock belongs to nodes that elect by raft. To elect by it again, delete it"
+        "Lease kube-system/lock belongs to nodes that elect by raft. The last of their Pods frees it"
     )
 
 

@@ -243,6 +243,24 @@ async def renew(cluster, holder, seconds):
         await sleep(1)
 
 
+@pytest.mark.parametrize("has_owner", [False, True])
+async def test_elector_frees_the_lease_of_an_earlier_release(cluster, tmp_path, has_owner):
+    """A Lease with an owner is of today's nodes, which may only be cut off from the API."""
+    put_lease(cluster, RAFT_HOLDER, 2**31 - 1)
+    if has_owner:
+        found = cluster.get(LEASES, "kube-system", "plndr-svcs-lock")
+        found["metadata"]["ownerReferences"] = [{"apiVersion": "v1", "kind": "ServiceAccount", "name": "a", "uid": "1"}]
+        cluster.put(LEASES, found)
+    old = OldPod(cluster, tmp_path, "n1")
+    async with create_task_group() as tg:
+        tg.start_soon(old.run)
+        await sleep(14)
+        assert not old.holds
+        await sleep(6)
+        assert old.holds is not has_owner
+        tg.cancel_scope.cancel()
+
+
 METALLB = {"pools": PoolPlaces(metallb="metallb-system")}
 
 

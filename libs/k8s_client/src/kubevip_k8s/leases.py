@@ -18,6 +18,8 @@ SCOPE_LABEL = "kubevip.io/election"
 
 #: The holder of a Lease that is no longer used for elections, since the nodes elect among themselves by raft.
 RAFT_HOLDER = "kubevip-raft"
+#: Such a Lease is shortened to this duration when its nodes may be gone. Nodes that still run lengthen it again.
+LEFT_SECONDS = 15
 
 
 def lease_of_group(base: LeaseName, group: str) -> LeaseName:

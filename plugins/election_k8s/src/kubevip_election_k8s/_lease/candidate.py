@@ -12,6 +12,8 @@ Rules
    write. A holder that finds another identity has lost.
 4. A write without an answer may have been carried out. The candidate concludes nothing from it, and reads or writes
    again.
+5. Earlier releases with raft left their Lease held for decades, and without an owner. A candidate shortens such a Lease
+   once. Running nodes lengthen it again, or those of such a release withdraw when they see another holder.
 """
 
 from __future__ import annotations
@@ -32,6 +34,8 @@ from kubevip_election_k8s._lease.record import (
     version_of,
 )
 from kubevip_election_k8s._lease.timing import Timing
+from kubevip_k8s.fields import objects
+from kubevip_k8s.leases import LEFT_SECONDS, RAFT_HOLDER
 
 #: A pause after refusals that come at once, doubled up to the retry period.
 FIRST_PAUSE_SECONDS = 0.02
@@ -70,6 +74,11 @@ class Write:
 Decision = Wait | Read | Write
 
 
+def _may_be_left(record: Record, lease: Mapping[str, object] | None) -> bool:
+    is_long = record.holder == RAFT_HOLDER and (record.duration_seconds or 0) > LEFT_SECONDS
+    return is_long and not objects(lease, "metadata", "ownerReferences")
+
+
 class Candidate:
     """The state of the candidate `identity`. Times are readings of one clock, given by the caller."""
 
@@ -89,6 +98,7 @@ class Candidate:
         self._refusals = 0
         self._must_read = True
         self._may_hold = False
+        self._has_written = False
 
     @property
     def is_ours(self) -> bool:
@@ -150,7 +160,7 @@ class Candidate:
     def apply_written(self, lease: Mapping[str, object], sent_at: float, now: float) -> None:
         """Record the result of a `Write` that was sent at `sent_at`."""
         self._must_read, self._may_hold = False, False
-        self._refusals = 0
+        self._refusals, self._has_written = 0, True
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
             self._must_read = True  # another writer changed it since, and the watch was faster than the answer
         else:
@@ -209,6 +219,9 @@ class Candidate:
             if now < min(due, self._holds_from):
                 return Wait(until=min(due, self._holds_from))
             return self._renewal(seen, now, stamp, timeout)
+        if not self._has_written and _may_be_left(record, seen.lease):
+            shortened = evolve(record, duration_seconds=LEFT_SECONDS, acquire_time=stamp, renew_time=stamp)
+            return Write(record=shortened, lease=seen.lease, acquires=False, holds=False, timeout_seconds=timeout)
         due = now if holds else seen.free_at + delay_seconds
         if now < due:
             return Wait(until=due)

@@ -15,7 +15,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_k8s.fields import inner, objects, text, version_of
-from kubevip_k8s.leases import RAFT_HOLDER
+from kubevip_k8s.leases import LEFT_SECONDS, RAFT_HOLDER
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
 #: The most that the API takes (int32): 68 years. Electors wait for the duration in the record, not for their own
 #: setting.
 FOR_GOOD_SECONDS = 2**31 - 1
-
-#: A node that stops leaves the Lease for so long; the other nodes have to lengthen it meanwhile.
-LEFT_SECONDS = 15
 
 #: A missing Lease may have had a holder a moment ago. A holder writes it again within a second or two.
 VACANT_SECONDS = 5.0
