@@ -226,6 +226,14 @@ def test_services_share_the_interface_of_their_pool():
     assert cluster.addresses("shop/web", "shop/ssh", "shop/vpn") == ["10.0.0.8", "10.0.0.8", "10.0.0.9"]
 
 
+def test_service_without_an_interface_shares_with_any():
+    cluster = Cluster(cidr_shop="10.0.0.8/31", allow_share_shop="true")
+    cluster.put("shop/ssh", ports=("TCP:22",))
+    cluster.put("shop/web", annotations={"kube-vip.io/serviceInterface": "eth1"})
+    cluster.put("shop/vpn", ports=("TCP:44",), annotations={"kube-vip.io/serviceInterface": "eth2"})
+    assert cluster.addresses("shop/ssh", "shop/web", "shop/vpn") == ["10.0.0.8", "10.0.0.8", "10.0.0.9"]
+
+
 def test_key_for_sharing_is_heeded_when_it_is_added():
     """Scenario 71."""
     cluster = Cluster(cidr_shop="10.0.0.8/32")

@@ -192,6 +192,6 @@ def _why_apart(claim: Claim, other: Claim, interface: str) -> str:
     has_same_pods = claim.key[0] == other.key[0] and claim.selector and claim.selector == other.selector
     if (claim.is_local or other.is_local) and not has_same_pods:
         return "and under externalTrafficPolicy Local only Services with the same selector share an address"
-    if (claim.interface or interface) != (other.interface or interface):
-        return f"on the interface {other.interface or interface or 'auto'}"
+    if len({claim.interface or interface, other.interface or interface} - {"", "auto"}) > 1:
+        return f"on the interface {other.interface or interface}"
     return ""
