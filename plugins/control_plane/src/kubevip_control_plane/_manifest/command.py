@@ -167,6 +167,12 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
         "--addresses", metavar="NETWORK,...", help="the networks that Services may take addresses from (default: all)"
     )
     parser.add_argument(
+        "--share",
+        action="append",
+        metavar="ADDRESS",
+        help="let Services use the other ports of this address of the control plane; may be repeated",
+    )
+    parser.add_argument(
         "--balance",
         choices=BALANCES,
         help="with --services: the balancer of the endpoints (default: kube-proxy)",
@@ -291,6 +297,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         is_first=getattr(args, "first", False),
         is_services=getattr(args, "services", args.kind == "rbac"),
         addresses=tuple(_networks(getattr(args, "addresses", None) or "")),
+        shared=tuple(map(_shared_address, getattr(args, "share", None) or ())),
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
         uses_existing_pools=getattr(args, "existing_pools", False),
         metallb=getattr(args, "metallb", None),
@@ -304,6 +311,13 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         metrics=metrics,
         routing=routing,
     )
+
+
+def _shared_address(text: str) -> IPAddress:
+    try:
+        return ip_address(text)
+    except ValueError:
+        raise ValueError(f"--share: expected an IPv4 or IPv6 address, got {text[:60]!r}") from None
 
 
 def _refuse_empty(args: argparse.Namespace) -> None:

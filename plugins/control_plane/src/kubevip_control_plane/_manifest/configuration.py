@@ -136,6 +136,8 @@ def _services(wanted: ManifestOptions) -> Json:
         source["onlyServicePorts"] = True
     if wanted.addresses:
         source["addresses"] = [str(it) for it in wanted.addresses]
+    if wanted.shared:
+        source["share"] = {"addresses": [str(it) for it in wanted.shared], "reservedPorts": [wanted.api_port]}
     if wanted.interface != "auto":
         source["interface"] = wanted.interface
     lease = f"{wanted.namespace}/{SERVICES_LEASE}"

@@ -71,6 +71,8 @@ class ManifestOptions:
     is_services: bool = False
     addresses: tuple[Network, ...] = ()
     """Services may ask for addresses of these networks only; empty: of all."""
+    shared: tuple[IPAddress, ...] = ()
+    """The addresses of the control plane whose other ports Services may have."""
     pools: tuple[Pool, ...] = ()
     uses_existing_pools: bool = False
     """Give Services addresses of the pools that the cluster has already."""
@@ -173,8 +175,8 @@ class ManifestOptions:
         """
         if not 1 <= self.api_port <= 65535:
             raise ValueError(f"--api-port: expected 1-65535, got {self.api_port}")
-        if self.api_port != API_PORT and not self.vips:
-            raise ValueError("--api-port: use it together with --vip")
+        if self.api_port != API_PORT and not self.vips and not self.shared:
+            raise ValueError("--api-port: use it together with --vip or --share")
         if self.shared_key is not None and not self.finds_members:
             raise ValueError("--shared-key: use it together with --vip and --election raft")
         if self.shared_key is not None and not re.fullmatch(r"(/[\w@+-][\w.@+-]*)+", self.shared_key, re.ASCII):
@@ -195,6 +197,8 @@ class ManifestOptions:
         """
         if self.has_namespace_lists and not self.gives_addresses:
             raise ValueError("--namespace-lists: use it together with --pool or --existing-pools")
+        if self.shared and (not self.is_services or self.is_balanced_by_kubevip):
+            raise ValueError("--share: use it together with --services, and without --balance kubevip")
         if self.uses_dhcp and (not self.is_services or self.routing is not None):
             raise ValueError("--dhcp: use it together with --services, and without --bgp-as")
         if self.metallb is not None and not LABEL.fullmatch(self.metallb):
