@@ -475,7 +475,7 @@ others:
     rules.0.denied: [198.51.100.128/25]
     rules.0.internal: true
     cluster: [10.244.0.0/16]
-- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, devices: {192.0.2.7: [e0]}}}
+- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, beforeNat: [192.0.2.7], devices: {192.0.2.7: [e0]}}}
 - {of: source file, at: sources.more, start: {type: file, path: $more}, edits: {path: $more2}}
 - of: source dhcp
   at: sources.dhcp

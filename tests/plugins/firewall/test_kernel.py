@@ -124,6 +124,27 @@ def test_kernel_translates_and_filters_as_configured(at):
     assert sandbox.call(body) == {name: [at[name]] * count for name, count in counts.items()}
 
 
+@pytest.mark.netns
+@pytest.mark.parametrize("at", [FOUR, SIX], ids=["ipv4", "ipv6"])
+def test_filter_closes_a_node_port_before_it_is_translated(at):
+    """The rule is kube-proxy's for a NodePort: it takes every local address."""
+
+    def body():
+        with open_network() as network:
+            node, server, pod = wire(network, at)
+            to_pod = f"fib daddr type local dnat {'ip6' if at is SIX else 'ip'} to {at['pod']}"
+            chain = f"chain pre {{ type nat hook prerouting priority -100; meta l4proto tcp {to_pod}; }}"
+            run(node, "nft", f"table inet proxy {{ {chain}; }}")
+            opened = {at["vip"]: ["tcp/80"]}
+            install(node, _rules.port_filter_table, PortFilterConfig, open=opened)
+            seen = [seen_as(server, pod, at["vip"], 30080)]
+            install(node, _rules.port_filter_table, PortFilterConfig, open=opened, beforeNat=[at["vip"]])
+            seen += [seen_as(server, pod, at["vip"], 80), seen_as(server, pod, at["node"], 30080)]
+            return [*seen, seen_as(server, pod, at["vip"], 30081, 0.3)]
+
+    assert sandbox.call(body) == [*[at["server"]] * 3, None]
+
+
 @pytest.mark.parametrize(
     ("kind", "data", "words"),
     [

@@ -132,6 +132,17 @@ async def test_port_filter_gets_the_ports_of_all_sharers():
         assert section(source, "port-filter")["open"] == {A: ["tcp/80", "tcp/81", "udp/68"]}
 
 
+async def test_port_filter_closes_node_ports_of_given_addresses():
+    """kube-proxy translates the ports that a request leaves out, so these must not be dropped before."""
+    listed = [{"name": f"p{it}", "port": it, "protocol": "TCP"} for it in range(1, 150)]
+    both = [service(), service("many", ip=B, ports=listed)]
+    for it, address in zip(both, (A, B), strict=True):
+        it["status"] = {"conditions": [{"type": "kubevip.io/Allocated", "status": "True", "message": address}]}
+    async with following(cluster_with(*both), only_service_ports=True, only_allocated=True) as source:
+        await source.until(lambda: sorted(source.addresses) == [A, B])
+        assert section(source, "port-filter")["beforeNat"] == [A]
+
+
 def vips(source):
     return [vip for part in source.now.parts.values() for vip in part.vips]
 

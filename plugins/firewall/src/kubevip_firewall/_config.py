@@ -76,6 +76,8 @@ class PortFilterConfig:
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
     """The open ports of each address, written as tcp/443. Other new connections to the address are dropped."""
+    before_nat: tuple[IPAddress, ...] = ()
+    """Addresses of `open` that are also filtered before they are translated, which closes NodePorts and hostPorts."""
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
     """The only devices on which the kernel answers ARP for each address; by itself it does on all."""
 

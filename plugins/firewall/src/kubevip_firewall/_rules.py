@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 #: How long the rules work after the last renewal.
 ALIVE_SECONDS = 10
 
-_INPUT, _OUTPUT, _POSTROUTING = 1, 3, 4
+_PREROUTING, _INPUT, _OUTPUT, _POSTROUTING = 0, 1, 3, 4
+#: After connection tracking, and before the translations of kube-proxy and of network plugins, at -100.
+_BEFORE_NAT_PRIORITY = -150
 #: Before connection tracking, and before any firewall.
 _ORDERS_PRIORITY = -400
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
@@ -81,6 +83,7 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     if not config.open and not config.devices:
         return []
     changes, rules = _begin(table) + _arp_table(table, config.devices), list[bytes]()
+    early = list[bytes]()
     for version, (_, size, address_kind, _, destination) in FAMILIES.items():
         opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
         keys = {
@@ -97,7 +100,14 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
         rules.append(to.is_ip(version) + is_open + nft.verdict(nft.ACCEPT))
         # New connections only: neighbour discovery and the errors of ICMP pass.
         rules.append(to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
-    return changes + _hooked(table, rules, nft.hook("filter", _INPUT, 0))
+        if listed := sorted({it.packed for it in config.before_nat if it.version == version}):
+            changes += _set(table, f"early{version}", address_kind, size, listed)
+            is_listed = to.is_ip(version) + nft.load(nft.NETWORK, destination, size) + nft.is_in(f"early{version}")
+            early.append(is_listed + _if_alive())
+    changes += _hooked(table, rules, nft.hook("filter", _INPUT, 0))
+    if early:
+        changes += nft.add_chain(nft.INET, table, "early", early, nft.hook("filter", _PREROUTING, _BEFORE_NAT_PRIORITY))
+    return changes
 
 
 def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> list[Change]:
@@ -158,12 +168,15 @@ def _begin(table: str) -> list[Change]:
     return _set(table, "alive", nft.TYPE_MARK, 4, [_ALIVE], sets.DYNAMIC, sets.lasting(ALIVE_SECONDS * 1000))
 
 
+def _if_alive() -> bytes:
+    return nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
+
+
 def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
     """Return the chain `rules`, and the base chain that leads there while the table is alive."""
-    if_alive = nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
     return [
         *nft.add_chain(nft.INET, table, "rules", rules),
-        *nft.add_chain(nft.INET, table, "entry", [if_alive], hooked),
+        *nft.add_chain(nft.INET, table, "entry", [_if_alive()], hooked),
     ]
 
 

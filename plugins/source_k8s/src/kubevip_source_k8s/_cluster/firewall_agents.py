@@ -15,6 +15,7 @@ from kubevip_source_k8s._objects.firewall import (
     pod_networks_of,
     with_agent,
 )
+from kubevip_source_k8s._objects.service import MOST_PORTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -84,7 +85,12 @@ class FirewallAgents:
             ports = open_ports((self._translator.request(key), addresses) for key, addresses in granted.items())
             for address in self._translator.held_elsewhere:  # its holder has ports of its own
                 ports.pop(str(address), None)
-            desired = with_agent(desired, "port-filter", {"open": ports, "devices": self._translator.only_devices()})
+            section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
+            if self._config.only_allocated:  # else a Service of another program may have ports at the same address
+                # A request lists only the first ports, and kube-proxy translates the others.
+                long = (granted[key] for key in granted if len(self._translator.request(key).ports) >= MOST_PORTS)
+                section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
+            desired = with_agent(desired, "port-filter", section)
         return desired
 
     def _on_nodes(self, changes: object) -> None:
