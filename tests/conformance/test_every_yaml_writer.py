@@ -8,7 +8,7 @@ from tests.checkout import PARTS
 
 from kubevip_control_plane._manifest.text import render
 from kubevip_import._writing import Dumper
-from kubevip_manager._command import _render
+from kubevip_manager._command.main import _render
 
 WRITERS = {"control_plane": render, "manager": _render, "import": lambda it: yaml.dump(it, Dumper=Dumper)}
 
