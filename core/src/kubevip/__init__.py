@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import RouteHealth as RouteHealth
     from kubevip._contract.machine import Interface as Interface
     from kubevip._contract.machine import Machine as Machine
+    from kubevip._contract.notes import Notes as Notes
     from kubevip._contract.places import Place as Place
     from kubevip._contract.places import Places as Places
     from kubevip._contract.places import Problem as Problem
@@ -101,6 +102,7 @@ _HOMES = {
             "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"
         ),
         "kubevip._contract.drained": "DrainedBackends",
+        "kubevip._contract.notes": "Notes",
         "kubevip._contract.election": "Candidacy Following Leadership Leading",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts RouteHealth",
         "kubevip._contract.toolbox.latencies": "Latencies",

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
         Standby,
         Target,
     )
-    from kubevip._contract.desired import Desired, Section, VirtualIP
+    from kubevip._contract.desired import Desired, LoadBalancer, Section, VirtualIP
     from kubevip._contract.election import Candidacy
     from kubevip._contract.health import Health, ListenerHealth
     from kubevip._contract.places import Problem
@@ -386,6 +386,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """Proxies: the load-balancer types that it serves ("tcp", "http")."""
     checks_backends: bool = False
     """Proxies: whether it runs `Listener.health_check` on backends; else a load balancer with one is refused."""
+    passes_on: Callable[[LoadBalancer], bool] | None = None
+    """Proxies: whether a load balancer takes no port, so that its own nodes can be its backends on the same port."""
     describe: Callable[[ConfigT, Outlook], Description] | None = None
     """Describes an instance's actions on this machine, for `kubevip check` and `kubevip plan`; touches nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None

@@ -83,23 +83,26 @@ class Listeners:
         self._vips = vips
         self._members = {str(member.address) for member in members}
         self._taken: dict[tuple[str, int], dict[IPAddress | None, str]] = {}
+        self._passing_on: set[str] = set()
 
     def reserve(self, owner: str, sockets: Iterable[Socket]) -> None:
         """Keep the sockets of a provider free for it."""
         for socket in sockets:
             self._taken.setdefault((socket.transport, socket.port), {}).setdefault(socket.address, owner)
 
-    def add(self, balancer: LoadBalancer) -> str | None:
-        """Add the sockets of `balancer` unless one of them is taken; then return the reason."""
+    def add(self, balancer: LoadBalancer, *, passes_on: bool = False) -> str | None:
+        """Add the sockets of `balancer` unless one is taken; then return the reason. See `Provider.passes_on`."""
         addresses: list[IPAddress | None] = [self._vips[name].socket_address for name in balancer.bind_to]
         addresses = addresses or [balancer.own_address]
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
         taken = self._taken.setdefault((transport_of(balancer.protocol), balancer.port), {})
         for address in addresses:
             if address is None or address.is_unspecified:
-                in_the_way = [it for at, it in taken.items() if not at or not address or at.version == address.version]
+                others = ((at, it) for at, it in taken.items() if it not in self._passing_on)
+                in_the_way = [it for at, it in others if not at or not address or at.version == address.version]
             else:
-                in_the_way = [taken.get(at, "") for at in (address, type(address)(0), None)]
+                places = (address,) if passes_on else (address, type(address)(0), None)
+                in_the_way = [taken.get(at, "") for at in places]
             clashing = next(filter(None, in_the_way), None)
             if clashing is not None:
                 return f"{clashing} listens on {_show(address, balancer.port)} already"
@@ -107,7 +110,10 @@ class Listeners:
         for backend in balancer.backends:
             if backend.port == balancer.port and backend.address in own:
                 return f"its backend {backend} is its own listener"
-        taken.update((address, f"load balancer {balancer.name!r}") for address in addresses)
+        owner = f"load balancer {balancer.name!r}"
+        taken.update((address, owner) for address in addresses)
+        if passes_on:
+            self._passing_on.add(owner)
         return None
 
 

@@ -328,11 +328,15 @@ class _Resolver:
                 why = "none of its virtual IPs is there"
                 self._leave_out("load balancer", balancer.name, why, places, "bindTo", has_own_cause=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
-                if obstacle := why_unservable(proxied) or listeners.add(proxied):
+                if obstacle := why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied)):
                     self._leave_out("load balancer", balancer.name, obstacle, places, "port")
                     continue
                 self.use(Kind.PROXY, proxied.proxy)
                 yield proxied
+
+    def _passes_on(self, balancer: LoadBalancer) -> bool:
+        found = self.frame.instances.look_up(Kind.PROXY, balancer.proxy, Places()).found
+        return found is not None and found.provider.passes_on is not None and found.provider.passes_on(balancer)
 
     def _proxied(self, balancer: LoadBalancer) -> LoadBalancer | None:
         """Look up the proxy of `balancer` and structure its options."""

@@ -12,6 +12,7 @@ from attrs import field, frozen
 
 from kubevip._contract.drained import DrainedBackends
 from kubevip._contract.machine import Machine
+from kubevip._contract.notes import Notes
 from kubevip._contract.places import Place, Problem, Severity
 from kubevip.errors import KubevipError
 
@@ -154,6 +155,8 @@ class Host:
     handed_over: Handover | None = None
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
     """For elections, which pass it on to their other nodes."""
+    notes: Notes = field(factory=Notes)
+    """For plugins that leave facts to the next holder, and for the elections that carry them."""
     on_reconfigure: Callable[[Callable[[Any], bool]], None] = lambda apply: None  # Any: the provider's own class
     """`on_reconfigure(apply)` lets an open instance take a changed section: the core calls `apply(config)`.
 

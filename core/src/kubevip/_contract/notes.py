@@ -1,0 +1,37 @@
+"""Notes: what a plugin knows on one node, and needs on the node that takes over."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip._contract.toolbox.latest import Latest
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Set
+
+
+class Notes:
+    """Sets of short records, by topic, which an election copies to the nodes that could follow this one.
+
+    A copy may be late, old or missing, and outlives its writer. Use this in the event-loop thread only.
+    """
+
+    MOST_RECORDS, LONGEST_RECORD = 50_000, 64
+    """A node's limits for one topic; an election carries no more. The name of a topic is as short as a record."""
+
+    def __init__(self) -> None:
+        self.own: Latest[Mapping[str, frozenset[bytes]]] = Latest({})
+        """This node's records. An election sends their changes."""
+        self.heard: dict[object, Mapping[str, Set[bytes]]] = {}
+        """The records of other nodes, by a key that their election chooses. It keeps them up to date."""
+        self.carriers: set[object] = set()
+        """The elections that have somebody to send records to. Without one, nobody needs to write any."""
+
+    def write(self, topic: str, records: frozenset[bytes]) -> None:
+        """Replace this node's records of a topic."""
+        if records != self.own.value.get(topic, frozenset()):
+            self.own.set({**self.own.value, topic: records})
+
+    def read(self, topic: str) -> frozenset[bytes]:
+        """Return the records of a topic that other nodes have written."""
+        return frozenset[bytes]().union(*(topics.get(topic, ()) for topics in self.heard.values()))
