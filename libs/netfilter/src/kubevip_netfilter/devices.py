@@ -37,7 +37,8 @@ _LINK_PROPERTIES, _OTHER_NAME = 52, 53
 _LINK_FILTER, _SKIP_STATISTICS = 29, 0x8
 
 _ROUTE_DEVICE, _ROUTE_PRIORITY, _ROUTE_PATHS, _ROUTE_TABLE = 4, 6, 9, 15
-_MAIN_TABLE, _UNICAST = 254, 1
+_ROUTE_TO, _ROUTE_GATEWAY, _ROUTE_SOURCE, _ROUTE_VIA = 1, 5, 7, 18
+_MAIN_TABLE, _UNICAST, _LOCAL_ROUTE = 254, 1, 2
 _UP, _LOOPBACK, _POINT_TO_POINT, _NOARP, _LOWER_UP = 0x1, 0x8, 0x10, 0x80, 0x10000  # IFF_*
 _ETHERNET = 1  # ARPHRD_ETHER
 _TRIES = 5  # of a list that changed while it was read
@@ -141,6 +142,27 @@ def read_default_devices() -> tuple[str, str]:
             except OSError:  # gone meanwhile
                 names.append("")
     return names[0], names[1]
+
+
+class Route(NamedTuple):
+    """The way to an address: this machine's address for it, and whether it ends here or leads through a router."""
+
+    source: bytes
+    is_local: bool
+    has_gateway: bool
+
+
+def find_route(address: bytes) -> Route | None:
+    """Return the route that the kernel would take to an address; None if there is none."""
+    header = bytes((socket.AF_INET if len(address) == 4 else socket.AF_INET6, 8 * len(address))) + bytes(10)
+    try:
+        with NetlinkSocket(NETLINK_ROUTE) as opened:
+            body = next(opened.ask(message(GETROUTE, REQUEST, 0, header + attribute(_ROUTE_TO, address)))).body
+    except OSError:
+        return None
+    found = attributes_of(body, 12)
+    has_gateway = _ROUTE_GATEWAY in found or _ROUTE_VIA in found
+    return Route(found[_ROUTE_SOURCE], body[7] == _LOCAL_ROUTE, has_gateway) if _ROUTE_SOURCE in found else None
 
 
 def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:

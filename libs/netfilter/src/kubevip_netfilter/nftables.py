@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 NETLINK_NETFILTER = 12
 SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
 
-INET, ARP = 1, 3  # NFPROTO_INET, NFPROTO_ARP
+INET, IP, ARP, IP6 = 1, 2, 3, 10  # NFPROTO_*
 
 NEWTABLE, GETTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN, NEWRULE = 0, 1, 2, 3, 4, 5, 6
 GETRULE, DELRULE, GETSET, DELSET = 7, 8, 10, 11
@@ -49,7 +49,7 @@ TYPE_DEVICE_AND_IPV6 = 20 << 6 | TYPE_IPV6  # a concatenation: `iif . ip6 daddr`
 
 _ELEMENTS_AT_ONCE = 500  # an attribute holds 64 KB
 # struct nfgenmsg: family, version, and the subsystem that a batch is for
-_OF_A_FAMILY = {family: struct.pack("!BBH", family, 0, 0) for family in (INET, ARP)}
+_OF_A_FAMILY = {family: struct.pack("!BBH", family, 0, 0) for family in (INET, IP, ARP, IP6)}
 _OF_A_BATCH = struct.pack("!BBH", 0, 0, SUBSYSTEM)
 
 
@@ -113,6 +113,12 @@ def load_with_device(device: int, base: int, offset: int, length: int, *, flag: 
 def equals(value: bytes) -> bytes:
     """End the rule unless register 1 is `value`."""
     return expression("cmp", number(1, 1), number(2, 0), nested(3, attribute(1, value)))
+
+
+def is_between(first: bytes, last: bytes) -> bytes:
+    """End the rule unless register 1 is `first`, `last`, or between them."""
+    ends = nested(3, attribute(1, first)), nested(4, attribute(1, last))
+    return equals(first) if first == last else expression("range", number(1, 1), number(2, 0), *ends)
 
 
 def meta_is(key: int, value: bytes) -> bytes:

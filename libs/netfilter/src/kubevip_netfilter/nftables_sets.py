@@ -47,6 +47,7 @@ def _typeof(kind: int, *parts: bytes | int) -> bytes:
 #: Fields for `typeof`: `meta l4proto`, `ip daddr` or `ip6 daddr`, `tcp dport`, and a number that a rule draws. The port
 #: stands for that of any transport: nft refuses a file with `th dport` here when the map exists already.
 OF_TRANSPORT = _typeof(_META, nft.META_L4PROTO)
+OF_MARK = _typeof(_META, nft.META_MARK)
 OF_ADDRESS = {4: _typeof(_PAYLOAD, 12, 12), 6: _typeof(_PAYLOAD, 13, 9)}
 OF_PORT = _typeof(_PAYLOAD, 8, 2)
 OF_NUMBER = _typeof(_NUMGEN, 1, 1, 0)
@@ -54,8 +55,8 @@ OF_NUMBER = _typeof(_NUMGEN, 1, 1, 0)
 
 def typeof(keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
     """Describe a map by expressions, four at most on each side. A drawn number has no type that nft could name."""
-    sides = _item(_KEY_TYPEOF, _typeof(_CONCATENATION, *keys)) + _item(_DATA_TYPEOF, _typeof(_CONCATENATION, *values))
-    return attribute(13, sides)
+    value = values[0] if len(values) == 1 else _typeof(_CONCATENATION, *values)
+    return attribute(13, _item(_KEY_TYPEOF, _typeof(_CONCATENATION, *keys)) + _item(_DATA_TYPEOF, value))
 
 
 def add_set(

@@ -1,4 +1,4 @@
-"""Ends TCP connections of other programs on this machine, through sock_diag(7), as `ss --kill` does.
+"""Lists and ends TCP connections of other programs on this machine, through sock_diag(7), as `ss --kill` does.
 
 The layouts are those of include/uapi/linux/inet_diag.h; ports and addresses are in network byte order.
 """
@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.devices import address_family
@@ -26,6 +26,8 @@ NETLINK_SOCK_DIAG = 4
 _BY_FAMILY, _DESTROY, _BYTECODE = 20, 21, 1
 #: TCP states of a connection: all but LISTEN (10), CLOSE (7) and TIME_WAIT (6), in which no program waits.
 _CONNECTIONS = sum(1 << state for state in (1, 2, 3, 4, 5, 8, 9, 11))
+#: Those of them in which the peer may be waiting: ESTABLISHED, FIN_WAIT1 and CLOSE_WAIT.
+_AWAITED = sum(1 << state for state in (1, 4, 8))
 _REQUEST = struct.Struct("=BBBBI48s")  # struct inet_diag_req_v2; the last is struct inet_diag_sockid
 _OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct inet_diag_bc_op and inet_diag_hostcond
 _JUMP, _SOURCE, _DESTINATION = 1, 7, 8
@@ -75,6 +77,22 @@ def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
     ]
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         return _end(netlink, doomed)
+
+
+def list_served(addresses: Collection[bytes]) -> Iterator[bytes]:
+    """Yield the connections of sockets at `addresses`: own address, the peer's, and their ports, in a row.
+
+    :raises OSError: where the kernel cannot list sockets.
+    """
+    is_few = len(addresses) <= _ADDRESSES_AT_ONCE
+    program = attribute(_BYTECODE, program_for([*map(ip_address, addresses)])) if is_few else b""
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _AWAITED, bytes(48)) + program
+            for _, _, body, _ in netlink.ask(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
+                at, end = (8, 12) if family == socket.AF_INET else (20, 24) if body[8:20] == _MAPPED else (8, 24)
+                if (own := body[at:end]) in addresses and (peer := body[at + 16 : end + 16]) != own:
+                    yield own + peer + body[4:8]
 
 
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:

@@ -10,7 +10,18 @@ import struct
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.netlink import attribute, attributes_of
-from kubevip_netfilter.nftables import META_NFPROTO, TYPE_IPV4, TYPE_IPV6, expression, meta_is, nested, number, text
+from kubevip_netfilter.nftables import (
+    META_MARK,
+    META_NFPROTO,
+    NETWORK,
+    TYPE_IPV4,
+    TYPE_IPV6,
+    expression,
+    meta_is,
+    nested,
+    number,
+    text,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -153,10 +164,15 @@ def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
     )
 
 
-def reject(*, is_tcp: bool) -> bytes:
-    """Answer as a closed port does: with a reset, or with "port unreachable". For tables of the family inet."""
+def reject(*, is_tcp: bool, version: int | None = None) -> bytes:
+    """Answer as a closed port does: with a reset, or with "port unreachable".
+
+    :param version: of IP, in a table of the family ip or ip6.
+    """
     if is_tcp:
         return expression("reject", number(1, _TCP_RESET))
+    if version is not None:
+        return expression("reject", number(1, 0), attribute(2, b"\3" if version == 4 else b"\4"))
     return expression("reject", number(1, _ICMP_OF_EITHER_VERSION), attribute(2, _PORT_UNREACHABLE))
 
 
@@ -169,6 +185,43 @@ def lead_to(protocol: int, word: int, port_word: int) -> bytes:
 def masquerade() -> bytes:
     """Translate the source to this machine and a random port, so that two new connections do not collide."""
     return expression("masq", number(1, _FULLY_RANDOM))
+
+
+def duplicate(word: int) -> bytes:
+    """Send a copy of the packet to the neighbour whose address is in `word`. For tables of the families ip and ip6."""
+    return expression("dup", number(1, _WORD_0 + word))
+
+
+def mark_by(name: str) -> bytes:
+    """Give the packet the mark that map `name` has for the key from word 0 on; end the rule without one."""
+    return look_up(name, 0) + expression("meta", number(2, META_MARK), number(3, _WORD_0))
+
+
+def put_mark(mark: int) -> bytes:
+    """Give the packet a mark. It uses the last word only."""
+    return _put(15, struct.pack("=I", mark)) + expression("meta", number(2, META_MARK), number(3, _WORD_0 + 15))
+
+
+def put_hops(version: int, hops: bytes) -> bytes:
+    """Set the packet's TTL or hop limit. The checksum of IPv4 counts in pairs of bytes, so a pair is written there."""
+    where = number(5, _WORD_0) + number(2, NETWORK)
+    if version == 6:
+        return _put(0, hops) + expression("payload", where, number(3, 7), number(4, 1))
+    masks = nested(4, attribute(1, b"\0\xff")), nested(5, attribute(1, hops + b"\0"))
+    changed = expression("bitwise", number(1, _WORD_0), number(2, _WORD_0), number(3, 2), *masks)
+    written = expression("payload", where, number(3, 8), number(4, 2), number(6, 1), number(7, 10))
+    return load_payload(0, NETWORK, 8, 2) + changed + written
+
+
+def _put(word: int, value: bytes) -> bytes:
+    return expression("immediate", number(1, _WORD_0 + word), nested(2, attribute(1, value)))
+
+
+def change_set(operation: int, name: str, milliseconds: int = 0, value_word: int | None = None) -> bytes:
+    """Do as `nftables_sets.change_set`, for the key from word 0 on; in a map with the value in `value_word`."""
+    more = b"" if value_word is None else number(5, _WORD_0 + value_word)
+    more += attribute(6, struct.pack("!Q", milliseconds)) if milliseconds else b""
+    return expression("dynset", text(1, name), number(3, operation), number(4, _WORD_0), more)
 
 
 def words(*fields: bytes) -> bytes:

@@ -1,0 +1,59 @@
+"""Messages of ctnetlink about the connections that the kernel tracks. Pure, standard library only.
+
+The layouts are those of include/uapi/linux/netfilter/nfnetlink_conntrack.h. There may be a hundred thousand
+connections, so this module reads the fields at the offsets that they have for TCP and UDP.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, message
+
+GET, DELETE = 1, 2
+TCP = 6
+
+_SUBSYSTEM = 1
+_STATUS, _STATUS_MASK, _TRANSLATED = 3, 26, 0x20  # IPS_DST_NAT
+_FAMILIES = {0: 0, 4: 2, 6: 10}
+#: The end of the header of CTA_PROTOINFO_TCP, and the header of its first attribute, the state.
+_STATE_FOLLOWS = struct.pack("=HHH", 1 | 0x8000, 5, 1)
+#: States of a TCP connection that is over: TIME_WAIT and CLOSE (nf_conntrack_tcp.h).
+_OVER = (7, 8)
+
+
+def encode(kind: int, flags: int, version: int, attributes: bytes) -> bytes:
+    """Encode a request about connections of one version of IP; 0: of both."""
+    return message(_SUBSYSTEM << 8 | kind, flags, 0, struct.pack("!BBH", _FAMILIES[version], 0, 0) + attributes)
+
+
+def request_for_all(*, is_translated: bool = True) -> bytes:
+    """Ask for every connection that was given another destination, or none; before Linux 5.18 for every one."""
+    status, mask = struct.pack("!I", _TRANSLATED if is_translated else 0), struct.pack("!I", _TRANSLATED)
+    return encode(GET, REQUEST | DUMP, 0, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))
+
+
+def address_size(body: bytes) -> int:
+    """Return how many bytes each address of a listed connection has."""
+    return 4 if body[0] == _FAMILIES[4] else 16
+
+
+def transport_of(body: bytes) -> int:
+    """Return the number of a listed connection's transport."""
+    return body[28 + 2 * address_size(body)]
+
+
+def ends_of(body: bytes, *, of_answers: bool = False) -> bytes:
+    """Return destination address, source address, and their ports, of a connection's first packet or of its answers."""
+    size = address_size(body)
+    at = 16 + (44 + 2 * size) * of_answers
+    ports = at + 20 + 2 * size
+    addresses = body[at + 4 + size : at + 4 + 2 * size] + body[at : at + size]
+    return addresses + body[ports + 8 : ports + 10] + body[ports : ports + 2]
+
+
+def is_over(body: bytes) -> bool:
+    """Whether both sides of a listed connection know that it has ended."""
+    size = address_size(body)
+    at = body.find(_STATE_FOLLOWS, 92 + 4 * size) if body[28 + 2 * size] == TCP else -1
+    return at > 0 and body[at + len(_STATE_FOLLOWS)] in _OVER

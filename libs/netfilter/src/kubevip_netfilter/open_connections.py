@@ -1,0 +1,50 @@
+"""Lists the open TCP connections that other machines have to some addresses of this one. Standard library only.
+
+A connection is its ends as bytes: this machine's address, the peer's, and their two ports. `segments.tickle` takes it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import chain, islice
+from typing import TYPE_CHECKING
+
+from kubevip_netfilter import conntrack
+from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_netfilter.nftables import NETLINK_NETFILTER
+from kubevip_netfilter.sock_diag import list_served
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+_TRACKED = "/proc/sys/net/netfilter/nf_conntrack_count"
+
+
+def list_connections(addresses: Collection[bytes], most: int, *, has_ipvs: bool = False) -> frozenset[bytes]:
+    """Return `most` connections at most: of servers, and translated ones, as those of kube-proxy. Blocks.
+
+    A kernel that cannot list one kind returns only the other.
+
+    :param has_ipvs: whether IPVS may serve the addresses; the kernel does not mark its connections as translated.
+    """
+    sources = [list_served(addresses), _list_tracked(addresses, is_translated=True)]
+    if has_ipvs:
+        sources.append(_list_tracked(addresses, is_translated=False))
+    return frozenset(islice(chain.from_iterable(map(_without_errors, sources)), most))
+
+
+def _without_errors(connections: Iterator[bytes]) -> Iterator[bytes]:
+    with suppress(OSError):
+        yield from connections
+
+
+def _list_tracked(addresses: Collection[bytes], *, is_translated: bool) -> Iterator[bytes]:
+    with open(_TRACKED, "rb") as count:  # or the request would load the kernel's modules
+        if not int(count.read()):
+            return
+    with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+        for _, _, body, _ in netlink.ask(conntrack.request_for_all(is_translated=is_translated)):
+            size = conntrack.address_size(body)
+            is_ours = body[20 + size : 20 + 2 * size] in addresses and body[28 + 2 * size] == conntrack.TCP
+            if is_ours and not conntrack.is_over(body):
+                yield conntrack.ends_of(body)
