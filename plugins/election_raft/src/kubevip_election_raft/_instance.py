@@ -126,6 +126,7 @@ class _Member:
             start.host.will, self._identity.own, None if start.before is None else start.before.secret
         )
         self.transport: Transport = self._make_transport(rng)
+        self._address_notes()
         self._locator: Locator = Locator(node, self.transport, self._identity, start.keys.keyring, start.config.join)
         self._wanted, self._is_listening = Latest(start.config), False
 
@@ -209,6 +210,7 @@ class _Member:
             admits_members=self._finds_itself,
             complete_ping=lambda ping: self._gossip.complete(ping, self._clock.now()),
             hear_ping=self._gossip.hear,
+            notes=self._start.host.notes,
         )
 
     def _describe(self) -> Mapping[str, object]:
@@ -262,12 +264,19 @@ class _Member:
             (voters, guests), self._known = self._known, (node.records, node.guests)
             self._update_endpoints()
             self._will.address_to(self._endpoints_of(node.roster.other_voters))
+            self._address_notes()
             if node.records is not voters:
                 logger.info("members=%s", ",".join(node.members))
             for name in sorted(node.guests.keys() ^ guests.keys()):
                 logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
         leaving = [it.name for it in self._agreed if it.name not in node.members and it.name != self._name]
         self.transport.set_peers(self._endpoints_of((*node.roster.peers, *leaving)))
+
+    def _address_notes(self) -> None:
+        """Exchange notes with the other members that may hold a group."""
+        records = (*self._node.records, *self._node.guests.values())
+        names = {it.name for it in records if not it.is_witness} & self._endpoints.keys()
+        self.transport.notes.set_members(self._endpoints_of(names - {self._name}) if self._name in names else {})
 
     def _update_endpoints(self) -> None:
         self._endpoints.update(endpoints_of((*self._node.records, *self._node.guests.values())))

@@ -55,23 +55,28 @@ class Hello:
     """First frame of a connection, from the member that opened it: names the receiver, and describes the sender.
 
     `software` is its version, for people; an `introduction` is how the sender introduces itself. `newest` is the newest
-    version of the protocol that it speaks.
+    version of the protocol that it speaks. With `has_notes` the connection carries notes and no messages; see `notes`.
     """
 
     to: str
     newest: int = field(default=1, validator=COUNT)
     software: str = ""
     introduction: Introduction | None = None
+    has_notes: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)
 class Welcome:
-    """Answers a Hello; `refusal` is empty when the connection stands. The other fields are as in Hello."""
+    """Answers a Hello; `refusal` is empty when the connection stands.
+
+    `takes_notes`: whether the sender knows connections for notes. The other fields are as in Hello.
+    """
 
     refusal: str = ""
     newest: int = field(default=1, validator=COUNT)
     software: str = ""
     introduction: Introduction | None = None
+    takes_notes: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)

@@ -52,6 +52,14 @@ class Connection:
             raise
         await self._send(self._channel.outgoing())
 
+    async def send(self, data: bytes) -> None:
+        """Send all of `data`, however long that takes. Not for a connection on which `write` is used.
+
+        :raises ChannelError: when the channel has failed.
+        :raises OSError: when the connection breaks.
+        """
+        await self._send(self._channel.seal(data))
+
     async def _send(self, data: bytes) -> None:
         while data:
             try:

@@ -59,6 +59,7 @@ class Greeting:
         if answer.introduction is not None and sender.name == link.name:
             self._met(sender, answer.introduction, "")
         link.software, link.is_refused = answer.software, bool(answer.refusal)
+        link.takes_notes = answer.takes_notes
         link.version = self._identity.common_version(answer.newest)
         return answer.refusal
 
@@ -78,7 +79,11 @@ class Greeting:
         else:
             introduction = self._meet(frame, refusal, "" if proven is not None else source)
         return Welcome(
-            refusal=refusal, newest=identity.versions[-1], software=identity.software, introduction=introduction
+            refusal=refusal,
+            newest=identity.versions[-1],
+            software=identity.software,
+            introduction=introduction,
+            takes_notes=not refusal,
         )
 
     def _refusal(self, frame: Frame, links: Mapping[str, Link], source: str, proven: tuple[str, ...] | None) -> str:

@@ -43,6 +43,7 @@ class Link:
     config: str = ""
     version: int = VERSIONS[0]
     is_refused: bool = False
+    takes_notes: bool = False
     lateness: int = 0
     scope: CancelScope = field(factory=CancelScope)
     encode: Callable[[Payload, int, Payload | None], bytes]

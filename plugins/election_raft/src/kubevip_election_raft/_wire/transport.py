@@ -31,6 +31,7 @@ from anyio import (
 )
 from anyio.abc import TaskGroup
 
+from kubevip import Notes
 from kubevip_election_raft._consensus.values.messages import Goodbye, Introduction, Message, Process
 from kubevip_election_raft._serialization import prepare
 from kubevip_election_raft._tls.channel import ChannelError
@@ -52,6 +53,7 @@ from kubevip_election_raft._wire.goodbye import HEARD
 from kubevip_election_raft._wire.greeting import Greeting, is_request
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
+from kubevip_election_raft._wire.notes import NoteCarrier, is_for_notes
 from kubevip_election_raft._wire.tcp.admission import Admission
 from kubevip_election_raft._wire.tcp.callbacks import call_when_readable
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_connection, tune
@@ -105,6 +107,7 @@ class Transport:
         admits_members: bool = False,
         complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
         hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
+        notes: Notes | None = None,
     ) -> None:
         """Make a link for each peer; nothing is opened yet.
 
@@ -122,6 +125,7 @@ class Transport:
             logged.
         :param complete_ping: adds to a ping that is about to be sent.
         :param hear_ping: called with the name of a peer and each of its pings.
+        :param notes: the notes that this member exchanges with others, on further connections.
         """
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
@@ -134,6 +138,7 @@ class Transport:
         self._admission = Admission(self._addresses, clock)
         self._secret_hash, self._peer_hashes = secret_hash, SecretHashes()
         self._tasks: TaskGroup | None = None
+        self.notes = NoteCarrier(identity, keyring, notes or Notes())
         prepare(Payload)  # some messages are first needed in a takeover
 
     @property
@@ -206,6 +211,7 @@ class Transport:
                 for link in self.links.values():
                     tg.start_soon(self._keep_connected, link)
                 tg.start_soon(self._ping)
+                tg.start_soon(self.notes.run, self.links.get)
                 if not self._keyring.is_plain:
                     tg.start_soon(self._watch_keys)
                 for listener in listeners:
@@ -324,7 +330,9 @@ class Transport:
                 self._admission.refuse(source, str(error))
             finally:
                 self._admission.leave(place)
-            if frames:
+            if frames and is_for_notes(frames[0]):
+                await self.notes.receive(frames[0].sender.name, connection)
+            elif frames:
                 decoder.limit = LARGEST_FRAME_BYTES
                 await self._listen_to(frames[0].sender, connection, decoder, frames[1:])
 
@@ -341,7 +349,11 @@ class Transport:
         await connection.shake_hands()
         if not (frames := await read_first_frames(connection, decoder)):
             return []
-        welcome = self._greeting.answer_hello(frames[0], self.links, source, connection.peer_names)
+        if is_for_notes(frames[0]):
+            refusal = self.notes.find_refusal(frames[0], source, connection.peer_names)
+            welcome = Welcome(refusal=refusal, takes_notes=True)
+        else:
+            welcome = self._greeting.answer_hello(frames[0], self.links, source, connection.peer_names)
         connection.write(self._identity.encode(welcome))
         if welcome.refusal:
             if self._admits_members and welcome.introduction is not None:  # it only waits to be admitted
@@ -349,7 +361,7 @@ class Transport:
             else:
                 self._admission.refuse(source, f"{welcome.refusal} (it says it is {frames[0].sender.name})")
             return []
-        return [] if is_request(frames[0]) else frames
+        return [] if is_request(frames[0]) and not is_for_notes(frames[0]) else frames
 
     async def _listen_to(self, sender: Process, connection: Connection, decoder: Decoder, frames: list[Frame]) -> None:
         if (older := self._incoming.get(sender.name)) is not None:
@@ -439,6 +451,7 @@ class Transport:
             await sleep(KEYS_SECONDS)
             if not await to_thread.run_sync(self._keyring.refresh, limiter=limiter):
                 continue
+            self.notes.hang_up()
             for name, link in tuple(self.links.items()):
                 for connection in (link.connection, self._incoming.get(name)):
                     if connection is not None:

@@ -1,0 +1,58 @@
+"""The frames of a connection for notes: each adds records to a topic, or removes some. Pure.
+
+A frame is two bytes of length, one byte that says whether it adds, and then short strings, each behind a byte of
+length: the topic, and its records. A frame without any strings only shows that the sender lives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from kubevip import Notes
+from kubevip_election_raft._wire.codec import FrameError
+
+#: A frame has so many records at most, which take either side a tenth of a millisecond.
+RECORDS_PER_FRAME = 500
+MOST_TOPICS = 8
+SIGN_OF_LIFE = b"\0\1\0"
+
+
+def encode_changes(topic: str, records: Iterable[bytes], *, is_added: bool) -> Iterator[bytes]:
+    """Yield the frames that add or remove `records`, but for those that are too long."""
+    left = (it for it in records if len(it) <= Notes.LONGEST_RECORD)
+    while some := [*islice(left, RECORDS_PER_FRAME)]:
+        body = b"".join([b"%c%b" % (len(it), it) for it in (topic.encode(), *some)])
+        yield b"%b%c%b" % ((1 + len(body)).to_bytes(2, "big"), is_added, body)
+
+
+class NoteDecoder:
+    """Follows the records of one sender. After a FrameError it is of no use any more."""
+
+    def __init__(self) -> None:
+        self.topics: dict[str, set[bytes]] = {}
+        self._rest = b""
+
+    def feed(self, data: bytes) -> None:
+        """Apply the frames that `data` completes.
+
+        :raises FrameError: for a frame that is malformed, or goes beyond a limit.
+        """
+        data = self._rest + data
+        while len(data) >= (end := 2 + int.from_bytes(data[:2], "big")):
+            self._apply(data[2:end])
+            data = data[end:]
+        self._rest = data
+
+    def _apply(self, frame: bytes) -> None:
+        strings, at = list[bytes](), 1
+        while at < len(frame) and (length := frame[at]) <= Notes.LONGEST_RECORD:
+            strings.append(frame[at + 1 : at + 1 + length])
+            at += 1 + length
+        if at != len(frame):
+            raise FrameError("a malformed frame of notes")
+        if strings:
+            records = self.topics.setdefault(strings[0].decode(errors="replace"), set())
+            (records.update if frame[0] else records.difference_update)(strings[1:])
+            if len(records) > Notes.MOST_RECORDS or len(self.topics) > MOST_TOPICS:
+                raise FrameError(f"more notes than {Notes.MOST_RECORDS} in each of {MOST_TOPICS} topics")
