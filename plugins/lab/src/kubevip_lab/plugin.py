@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 FAULT_NAMES = ("term", "kill", "killall", "freeze", "cut", "poweroff", "move", "partition", "nginx")
 MANY_FAULTS = ("kill", "crash", "term")
+CONNECTION_FAULTS = ("move", "term", "kill", "killall", "freeze", "poweroff", "grow")
 PEER_NAMES = ("keepalived", "kube-vip")
 GROUPS = ("one", "own")
 ELECTIONS = ("raft", "k8s", "etcd", "vrrp")
@@ -25,6 +26,7 @@ INTRODUCTIONS = {
     "demo": "Machines in network namespaces share one virtual IP address, and a client asks for it all the time."
     "\nThe machine that holds the address is stopped, killed, frozen and cut off. This takes about half a minute.",
     "failover": "The machine that holds the address is hit by a fault, again and again; a client measures the outages.",
+    "connections": "Clients keep connections open while the holder is hit. None should hang; direct return loses none.",
     "many": "Three machines hold many addresses. A client measures how fast they move when their machine is lost.",
     "chaos": "Random faults hit machines and links. No address may ever be held by two machines.",
     "idle": "Machines are left alone, to measure what kubevip costs while nothing happens.",
@@ -65,6 +67,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="repair the damage so long after another node took over; default: 500ms",
     )
+
+    connections = commands.add_parser("connections", help="count the open connections that go on, end or hang")
+    connections.add_argument(
+        "--fault",
+        action="append",
+        choices=CONNECTION_FAULTS,
+        help="as for failover; grow: a backend is added, and the address moves twice; default: each in turn",
+    )
+    connections.add_argument(
+        "--connections", type=_count(1, 2000), default=200, metavar="N", help="on each of five ways; default: 200"
+    )
+    connections.add_argument("--nat", action="store_true", help="put the clients behind a router with NAT")
+    connections.add_argument("--ipv6", action="store_true", help="connect over IPv6")
 
     many = commands.add_parser("many", help="measure how fast thousands of addresses move")
     many.add_argument("--addresses", type=_count(1, 10_000), default=150, metavar="N", help="default: 150")
@@ -138,6 +153,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         )
     for command, least, nodes in (
         (failover, 1, 3),
+        (connections, 3, 3),
         (many, 2, 3),
         (chaos, 3, 5),
         (idle, 1, 3),
@@ -148,6 +164,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument("--nodes", type=_count(least, 9), default=nodes, metavar="N", help=f"default: {nodes}")
     for command, seconds, what in (
         (failover, 15, "another node took over"),
+        (connections, 15, "another node took over"),
         (many, 60, "the nodes hold all addresses"),
         (chaos, 30, "all nodes take part again"),
         (idle, 30, "all nodes take part"),
@@ -161,7 +178,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             metavar="TIME",
             help=f"fail unless {what} within this time; default: {seconds}s",
         )
-    for command in (failover, many, chaos, idle, load, soak, up):
+    for command in (failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
             "--timing", choices=TIMINGS, default="default", help="of raft, for nodes with files of the native format"
         )
@@ -184,9 +201,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
             choices=("original", "native"),
             help="of the nodes' configuration files; default: original, or native if --timing or --election needs it",
         )
-    for command in (many, chaos, soak):
+    for command in (connections, many, chaos, soak):
         command.set_defaults(format="native")
-    for command in (demo, failover, many, chaos, idle, load, soak, up):
+    for command in (demo, failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
             "--br-netfilter",
             action="store_true",
@@ -197,7 +214,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             action="store_true",
             help="let the nodes speak plain TCP; default: TLS with keys made for this run",
         )
-    for command in (demo, failover, many, chaos, idle, load, soak):
+    for command in (demo, failover, connections, many, chaos, idle, load, soak):
         command.add_argument("--logs", metavar="DIR", help="copy the nodes' logs to this folder")
         command.add_argument(
             "--json", action="store_true", help="print the figures as one JSON object and nothing else"
@@ -224,11 +241,13 @@ def run(args: argparse.Namespace, client: Client) -> int:
         raise KubevipError("--fault move: VRRP cannot be told to hand over to a certain node")
     if getattr(args, "services", 0) and election != "k8s":
         raise KubevipError("--services needs a Kubernetes API: add --election k8s")
+    if args.lab_command == "connections":
+        args.fault = args.fault or CONNECTION_FAULTS
     if args.format is None:
         args.format = "original" if timing == "default" else "native"
     elif args.format == "original" and timing != "default":
         raise KubevipError("--timing needs --format native: the original format has no key for it")
-    if getattr(args, "ipv6", False) and args.against:
+    if args.lab_command == "many" and args.ipv6 and args.against:
         raise KubevipError("--ipv6: the lab measures keepalived with IPv4 only; leave out --against")
     if args.lab_command == "many" and election == "k8s" and (args.ipv6 or args.against or args.groups == "own"):
         raise KubevipError(

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from types import FrameType
 
+    from kubevip_lab._commands.connections import Download
     from kubevip_lab._network.lab import Lab
 
 FAULT_NAMES = ("term", "kill", "freeze", "cut")
@@ -36,25 +37,29 @@ class Demonstration(Result):
     subject: str
     backends: tuple[str, ...]
     rounds: tuple[Round, ...]
+    download: Download | None = None
 
     @property
     def is_good(self) -> bool:
         """Whether the client reached backends and every takeover worked."""
-        return bool(self.backends) and all(each.is_good for each in self.rounds)
+        is_whole = self.download is None or self.download.has_survived
+        return bool(self.backends) and all(each.is_good for each in self.rounds) and is_whole
 
     @property
     def verdict(self) -> str:
         """The last line of the output: success, or the problem."""
         if self.is_good:
             return "every takeover worked, and two nodes never answered at the same time"
+        if self.download is not None:
+            return "every takeover worked, but the download should have gone on"
         if not self.backends:
             return f"the client reached no backend through the address{busy_note()}"
         wrong = [f"{it.holder_before} {FAULTS[it.fault].done}: {it.trouble}" for it in self.rounds if it.trouble]
         return f"not every takeover worked: {'; '.join(wrong)}{busy_note()}"
 
-    def summary(self) -> tuple[str]:
-        """Return the verdict."""
-        return (self.verdict,)
+    def summary(self) -> tuple[str, ...]:
+        """Return the download's line and the verdict."""
+        return (self.verdict,) if self.download is None else (self.download.describe(), self.verdict)
 
 
 def demonstrate(lab: Lab, show: Show) -> Demonstration:

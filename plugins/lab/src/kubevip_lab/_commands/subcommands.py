@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import signal
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -14,7 +15,8 @@ from attrs import evolve
 
 from kubevip.errors import KubevipError
 from kubevip_lab._chaos.chaos import run_chaos
-from kubevip_lab._commands.demo import demonstrate
+from kubevip_lab._commands.connections import PORTS, download_through_power_cut, measure_connections, with_ways
+from kubevip_lab._commands.demo import TIMEOUT_SECONDS, demonstrate
 from kubevip_lab._commands.idle import measure_at_rest
 from kubevip_lab._commands.load import run_load
 from kubevip_lab._commands.machine import look_at_machine
@@ -33,7 +35,6 @@ from kubevip_lab._subjects.nginx import open_nginx
 from kubevip_lab._subjects.peers import PEERS
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Callable, Generator, Mapping
 
     from kubevip_lab._network.lab import Lab, Plan
@@ -90,10 +91,35 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Let four faults hit the holder, one after another."""
+    """Let four faults hit the holder, one after another; then cut its power during a download by direct return."""
     what = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
     with _lab(args, what, directory, show.report_progress) as lab:
-        return demonstrate(lab, show)
+        result = demonstrate(lab, show)
+    if not result.is_good or what.is_routed:
+        return result
+    (place := directory / "download").mkdir(mode=0o700)
+    native = argparse.Namespace(**vars(args) | {"format": "native"})
+    try:
+        with _lab(native, with_ways(what, ["direct"]), place, lambda text: None) as lab:
+            return evolve(result, download=download_through_power_cut(lab, TIMEOUT_SECONDS))
+    except KubevipError as error:  # it needs more of the kernel than the rest
+        show.report_progress(f"no download by direct return is shown: {error}")
+        return result
+
+
+def connections(args: argparse.Namespace, directory: Path, show: Show) -> Result:
+    """Count the open connections that go on, end or hang after each fault."""
+    show.report_progress(look_at_machine(directory).describe())
+    with _lab(args, with_ways(plan(args.nodes), [*PORTS], is_ipv6=args.ipv6), directory, show.report_progress) as lab:
+        return measure_connections(
+            lab,
+            show,
+            faults=args.fault,
+            count=args.connections,
+            timeout=args.timeout,
+            is_ipv6=args.ipv6,
+            has_nat=args.nat,
+        )
 
 
 def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
@@ -252,6 +278,7 @@ def _description(lab: Lab) -> tuple[str, ...]:
 COMMANDS: Mapping[str, Callable[[argparse.Namespace, Path, Show], Result]] = {
     "demo": demo,
     "failover": failover,
+    "connections": connections,
     "many": many,
     "chaos": chaos,
     "idle": idle,

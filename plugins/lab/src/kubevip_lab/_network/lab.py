@@ -38,7 +38,8 @@ class Plan:
     Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
     listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
     follows an nginx on the nodes, by a health check. `uses_vrrp`: kubevip elects by VRRP, and keepalived has its
-    interval. `is_routed`: the nodes announce by BGP, to a router between them and the client.
+    interval. `is_routed`: the nodes announce by BGP, to a router between them and the client. `more_balancers` are
+    lines of the native format. `has_ipv6`: the backends, too, have addresses of IPv6.
     """
 
     nodes: dict[str, IPv4Address]
@@ -55,6 +56,8 @@ class Plan:
     follows_nginx: bool = False
     uses_vrrp: bool = False
     is_routed: bool = False
+    more_balancers: tuple[str, ...] = ()
+    has_ipv6: bool = False
 
 
 def plan(
@@ -106,8 +109,8 @@ def open_lab(what: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Ge
             network.add_host(name, address)
         for name, address in {CLIENT: SUBNET[2], WATCHER: SUBNET[3], **what.backends}.items():
             network.add_host(name, address)
-        if what.vip.version == 6:
-            for name in (*what.nodes, CLIENT):
+        if what.vip.version == 6 or what.has_ipv6:
+            for name in (*what.nodes, CLIENT, *what.backends):
                 network.add_ipv6(name)
         subject = make_subject(network, what)
         backends: list[subprocess.Popen[bytes]] = []

@@ -12,7 +12,7 @@ import errno
 import os
 import socket
 from contextlib import contextmanager, suppress
-from ipaddress import IPv4Address, IPv4Network, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -47,7 +47,7 @@ _ETH_P_ARP = 0x0806
 _IFA_F_NODAD = 0x02  # linux/if_addr.h: the kernel asks no neighbour whether it has the address
 _BRIDGE = "switch"
 _TABLE = "lab"
-_NFPROTO_BRIDGE = 7
+_NFPROTO_INET, _NFPROTO_BRIDGE = 1, 7
 _META_IIFNAME, _META_OIFNAME = 6, 7
 _NF_DROP, _NF_ACCEPT = 0, 1
 _VERDICT_REGISTER, _REGISTER_1 = 0, 1
@@ -90,6 +90,33 @@ class Network:
             device = inside.link_lookup(ifname=DEVICE)[0]
             prefix = IPV6_SUBNET.prefixlen
             inside.addr("add", index=device, address=str(host.ipv6_address), prefixlen=prefix, flags=_IFA_F_NODAD)
+
+    def forward(self, name: str) -> None:
+        """Let the host pass packets on."""
+        with self.hosts[name].entered():
+            _apply({"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1"})
+
+    def park(self, name: str, address: IPv4Address | IPv6Address) -> None:
+        """Give the host an address on `lo` for which it answers no neighbour, as a backend of direct return has."""
+        with _translated(f"give {name} the address {address}"), self.hosts[name].netlink() as inside:
+            _apply({"ipv4/conf/all/arp_ignore": "1", "ipv4/conf/all/arp_announce": "2"})
+            device = inside.link_lookup(ifname="lo")[0]
+            inside.addr("add", index=device, address=str(address), prefixlen=address.max_prefixlen)
+
+    def translate(self, name: str, router: str, address: IPv4Address | IPv6Address) -> None:
+        """Let the host reach an address through `router`, which tracks its connections and hides it (NAT)."""
+        via = self.hosts[router]
+        self.forward(router)
+        with _translated(f"make {router} a router with NAT"):
+            with via.entered(), _nft(_NFPROTO_INET) as nft:
+                _apply({f"ipv4/conf/{DEVICE}/send_redirects": "0"})
+                nft.table("add", name=_TABLE)
+                nft.chain("add", table=_TABLE, name="out", hook="postrouting", type="nat", policy=_NF_ACCEPT)
+                nft.rule("add", table=_TABLE, chain="out", expressions=([_expression("masq")],))
+            with self.hosts[name].netlink() as inside:
+                _apply({f"ipv{version}/conf/{DEVICE}/accept_redirects": "0" for version in (4, 6)})
+                gateway = via.address if address.version == 4 else via.ipv6_address
+                inside.route("add", dst=f"{address}/{address.max_prefixlen}", gateway=str(gateway))
 
     def add_spy(self, name: str) -> None:
         """Give the host a second device, which no fault touches.
@@ -231,8 +258,8 @@ def _read(settings: Iterable[str]) -> dict[str, str]:
 
 
 @contextmanager
-def _nft() -> Generator[Any]:
-    with NFTables(nfgen_family=_NFPROTO_BRIDGE) as nft:
+def _nft(family: int = _NFPROTO_BRIDGE) -> Generator[Any]:
+    with NFTables(nfgen_family=family) as nft:
         yield nft
 
 

@@ -82,6 +82,22 @@ class Kubevip(Subject):
         for group in read_status(client.request("status")).groups[:1]:
             client.request("move", {"group": group.name, "to": to})
 
+    def count_listed(self, node: str) -> int:
+        """Return how many connections of other nodes a node knows.
+
+        :raises KubevipError: its daemon does not answer.
+        """
+        services = read_status(Client(self.state[node]).request("status")).services
+        return sum(count for it in services if isinstance(count := it.detail.get("listed_connections"), int))
+
+    def reload(self) -> None:
+        """Let every node read its file again.
+
+        :raises KubevipError: a daemon does not answer, or refuses.
+        """
+        for place in self.state.values():
+            Client(place).request("reload")
+
     def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
         """Return the command `kubevip move` for a group."""
         place = str(self.state[node])
@@ -168,6 +184,7 @@ def prepare_kubevip(
     keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
     plugins = ",".join((election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers))
     plugins += ",bgp" if plan.is_routed else ""
+    plugins += ",http,nft" if plan.more_balancers else ""
     # Unbuffered, so that the log of a killed process is complete.
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     for node in plan.nodes:
@@ -307,5 +324,6 @@ def native_file(
         "  bindTo: [web]",
         "  backends:",
         *(f"  - {{address: {address}, port: {BACKEND_PORT}}}" for address in plan.backends.values()),
+        *plan.more_balancers,
     ]
     return "\n".join(lines) + "\n"

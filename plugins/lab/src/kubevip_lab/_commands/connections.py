@@ -1,0 +1,266 @@
+"""`kubevip lab connections`: what a fault of the holder does to open connections, on each way through the address."""
+
+from __future__ import annotations
+
+import resource
+from contextlib import closing, contextmanager
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from attrs import define, evolve, frozen
+
+from kubevip.errors import KubevipError
+from kubevip_lab._network.host import IPV6_SUBNET
+from kubevip_lab._network.lab import IPV6_VIP, VIP
+from kubevip_lab._network.network import SUBNET
+from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._rounds.round import START_SECONDS, wait_until_ready
+from kubevip_lab._rounds.show import Result, table_line
+from kubevip_lab._subjects.kubevip import Kubevip, group_name
+from kubevip_lab._watch.talks import KINDS, Talks
+from kubevip_lab._watch.watch import open_watch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Sequence
+    from ipaddress import IPv4Address, IPv6Address
+
+    from kubevip_lab._network.lab import Lab, Plan
+    from kubevip_lab._rounds.show import Show
+    from kubevip_lab._watch.talks import End
+    from kubevip_lab._watch.watch import Watch
+
+#: The port of each way: three kinds of load balancer, a server on the holder, and direct return.
+PORTS = {"tcp": 81, "http": 82, "nft": 83, "holder": 84, "direct": 85}
+#: Not a fault of `lab failover`: a backend is added, and then the address moves twice.
+GROW = "grow"
+
+_BACKEND_PORT = PORTS["direct"]
+_KEYS = {
+    "tcp": "type: tcp",
+    "http": "type: http",
+    "nft": "type: tcp, proxy: nft",
+    "direct": "type: tcp, proxy: nft, nft: {direct: true}",
+}
+_INTERVAL_SECONDS = 0.01
+#: Connections are so old when the fault comes, and older on a busy machine: a holder lists them once a second.
+_AGE_SECONDS = 3.0
+_HEADINGS, _WIDTHS = ("FAULT", "WAY", "GO ON", "TOLD", "HANG", "LAST TOLD"), (33, 6, 5, 5, 5, 9)
+
+
+@frozen(kw_only=True)
+class Outcome:
+    """The fate of the connections of one way after one fault; `told_ms` after the takeover the last had its error."""
+
+    fault: str
+    way: str
+    survived: int
+    told: int
+    hung: int
+    told_ms: float
+
+    @property
+    def is_good(self) -> bool:
+        """Whether no client hangs, and direct return has lost none."""
+        return not self.hung and not (self.way == "direct" and self.told)
+
+
+@frozen(kw_only=True)
+class Connections(Result):
+    """The result of `kubevip lab connections`."""
+
+    outcomes: tuple[Outcome, ...]
+
+    @property
+    def is_good(self) -> bool:
+        """Whether every outcome is good."""
+        return all(it.is_good for it in self.outcomes)
+
+    def summary(self) -> tuple[str]:
+        """Return the verdict."""
+        if wrong := [f"{it.way} after {it.fault}" for it in self.outcomes if not it.is_good]:
+            return (f"clients hung, or direct return lost some: {', '.join(wrong)}",)
+        return ("no client hung, and direct return lost no connection",)
+
+
+@frozen(kw_only=True)
+class Download:
+    """A download by direct return through a power cut: how much came, its longest pause, and whether it went on."""
+
+    megabytes: float
+    pause_ms: float
+    has_survived: bool
+
+    def describe(self) -> str:
+        """Return one line for people."""
+        if not self.has_survived:
+            return "a download by direct return broke when the holder lost its power"
+        return f"a download by direct return went on through a power cut, after a pause of {self.pause_ms:.0f} ms"
+
+
+def with_ways(what: Plan, ways: Sequence[str], *, is_ipv6: bool = False) -> Plan:
+    """Add the load balancers of `ways` to a plan. Direct return begins without the last backend."""
+    what = evolve(what, more_vips=(IPV6_VIP,) * is_ipv6, is_one_group=True)
+    lines: list[str] = []
+    for way in (it for it in ways if it in _KEYS):
+        addresses = [*what.backends.values()][: -1 if way == "direct" else None]
+        backends = ", ".join(_write_backend(it, is_ipv6=is_ipv6) for it in addresses)
+        where = f"port: {PORTS[way]}, bindTo: [{group_name(is_ipv6)}]"
+        lines.append(f"- {{name: {way}, {_KEYS[way]}, {where}, backends: [{backends}]}}")
+    return evolve(what, more_balancers=tuple(lines), has_ipv6=is_ipv6)
+
+
+def _write_backend(address: IPv4Address, *, is_ipv6: bool) -> str:
+    return f"{{address: '{IPV6_SUBNET[int(address)] if is_ipv6 else address}', port: {_BACKEND_PORT}}}"
+
+
+@define
+class _Scene:
+    lab: Lab
+    watch: Watch
+    talks: Talks
+    vip: IPv4Address | IPv6Address
+    timeout: float
+
+    def wait(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
+        """Let the connections talk for some time, or until `until` holds; return whether it did."""
+
+        def tick() -> bool:
+            self.talks.tick()
+            return until()
+
+        return self.watch.pump(seconds, tick)
+
+    def open(self, client: str, ways: Sequence[str], kinds: Sequence[str]) -> list[End]:
+        """Open a connection of each kind on each way."""
+        host = self.lab.network.hosts[client]
+        try:
+            ends = [self.talks.connect(host, self.vip, PORTS[way], way, kind) for way in ways for kind in kinds]
+        except OSError as error:
+            raise KubevipError(f"a client could not connect to {self.vip}: {error}") from error
+        if not self.wait(self.timeout, lambda: all(it.heard_at for it in ends)):
+            raise KubevipError(f"no answer on the ways {', '.join({it.way for it in ends if not it.heard_at})}")
+        return ends
+
+    def age(self, holder: str, listed: int) -> None:
+        """Let the connections age, and wait until the other nodes know so many."""
+        subject, end = self.lab.subject, monotonic() + self.timeout
+        assert isinstance(subject, Kubevip)
+        self.wait(_AGE_SECONDS)
+        while monotonic() < end and any(subject.count_listed(it) < listed for it in self.lab.nodes if it != holder):
+            self.wait(1.0)
+
+    def hit(self, fault: str, holder: str) -> tuple[str, float]:
+        """Let a fault happen; return the next holder, and when it first answered."""
+        began, answers = monotonic(), self.watch.probers["arp"]
+        FAULTS[fault].inject(self.lab, holder)
+
+        def find_others() -> list[tuple[str, float]]:
+            named = ((self.lab.node_of(it.by) or "", it.received) for it in answers.since(began))
+            return [it for it in named if it[0] != holder]
+
+        if not self.wait(self.timeout, lambda: bool(find_others())):
+            raise KubevipError(f"no node took over from {holder} within {self.timeout:.0f} s")
+        return find_others()[0]
+
+
+@contextmanager
+def _open_scene(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Generator[_Scene]:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    with closing(Talks()) as talks, open_watch(lab, _INTERVAL_SECONDS) as watch:
+        for name in lab.backends:
+            lab.network.park(name, vip)
+            talks.serve(lab.network.hosts[name], _BACKEND_PORT)
+        for name in lab.nodes:
+            lab.network.forward(name)
+            talks.serve(lab.network.hosts[name], PORTS["holder"])
+        with watch.reading(talks.fileno(), talks.read):
+            yield _Scene(lab, watch, talks, vip, timeout)
+
+
+def measure_connections(
+    lab: Lab, show: Show, *, faults: Sequence[str], count: int, timeout: float, is_ipv6: bool, has_nat: bool
+) -> Connections:
+    """Open `count` connections on each way, let a fault happen, and count their fates; for each fault.
+
+    :raises KubevipError: when the nodes are not ready in time, or none takes over.
+    """
+    outcomes: list[Outcome] = []
+    with _open_scene(lab, IPV6_VIP if is_ipv6 else VIP, timeout) as scene:
+        client = _add_nat(lab, scene.vip) if has_nat else lab.client.name
+        for fault in faults:
+            holder = wait_until_ready(lab, scene.watch, max(timeout, START_SECONDS))
+            ends = scene.open(client, [*PORTS], [KINDS[number % len(KINDS)] for number in range(count)])
+            scene.age(holder, len(ends) - count)
+            if fault == GROW:
+                _add_backend(lab, is_ipv6=is_ipv6)
+                scene.wait(_AGE_SECONDS)
+                taken_at = scene.hit("move", holder)[1]
+                scene.hit("move", wait_until_ready(lab, scene.watch, timeout))
+            else:
+                taken_at = scene.hit(fault, holder)[1]
+            found = _judge(scene, fault, ends, taken_at)
+            done = "a backend added, two moves" if fault == GROW else f"{holder} {FAULTS[fault].done}"
+            for cells in (*([] if outcomes else [_HEADINGS]), *(_row(done, it) for it in found)):
+                show.report_progress(table_line(cells, _WIDTHS))
+            outcomes += found
+            scene.talks.hang_up()
+            if fault != GROW:
+                FAULTS[fault].repair(lab, holder)
+    return Connections(outcomes=tuple(outcomes))
+
+
+def download_through_power_cut(lab: Lab, timeout: float) -> Download:
+    """Cut the holder's power during a download by direct return.
+
+    :raises KubevipError: as `measure_connections`.
+    """
+    with _open_scene(lab, VIP, timeout) as scene:
+        holder = wait_until_ready(lab, scene.watch, START_SECONDS)
+        (end,) = scene.open(lab.client.name, ["direct"], ["download"])
+        scene.wait(0.5)
+        scene.hit("poweroff", holder)
+        enough = end.received_bytes + 2_000_000  # more than was under way
+        scene.wait(timeout, lambda: end.received_bytes > enough or bool(end.ended_at))
+        megabytes, pause_ms = round(end.received_bytes / 1e6, 1), round(1000 * end.longest_silence, 1)
+        return Download(megabytes=megabytes, pause_ms=pause_ms, has_survived=end.received_bytes > enough)
+
+
+def _judge(scene: _Scene, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
+    """Wait for the clients that learn of their end by themselves; then ask whether the others go on."""
+    scene.wait(scene.timeout, lambda: all(it.ended_at or it.way == "direct" for it in ends))
+    told = {it for it in ends if it.ended_at}
+    scene.talks.ask()
+    scene.wait(scene.timeout, lambda: all(it.ended_at or it.has_answered for it in ends))
+    outcomes: list[Outcome] = []
+    for way in PORTS:
+        own = [it for it in ends if it.way == way]
+        survived, times = sum(it.has_answered and not it.ended_at for it in own), [it.ended_at for it in told & {*own}]
+        told_ms = round(1000 * (max([taken_at, *times]) - taken_at), 1)
+        hung = len(own) - survived - len(times)
+        outcomes.append(Outcome(fault=fault, way=way, survived=survived, told=len(times), hung=hung, told_ms=told_ms))
+    return outcomes
+
+
+def _row(done: str, it: Outcome) -> tuple[str, ...]:
+    return done, it.way, str(it.survived), str(it.told), str(it.hung), f"{it.told_ms:.0f} ms" if it.told else ""
+
+
+def _add_nat(lab: Lab, vip: IPv4Address | IPv6Address) -> str:
+    """Add a client that reaches `vip` through a router with NAT; return its name."""
+    for name, number in (("nat", 6), ("home", 7)):
+        lab.network.add_host(name, SUBNET[number])
+        if vip.version == 6:
+            lab.network.add_ipv6(name)
+    lab.network.translate("home", "nat", vip)
+    return "home"
+
+
+def _add_backend(lab: Lab, *, is_ipv6: bool) -> None:
+    """Give direct return the last backend, too; its load balancer ends each file."""
+    assert isinstance(lab.subject, Kubevip)
+    added = _write_backend(lab.network.hosts[lab.backends[-1]].address, is_ipv6=is_ipv6)
+    for file in lab.subject.files:
+        if not (text := file.read_text()).endswith(f"{added}]}}\n"):
+            file.write_text(text.removesuffix("]}\n") + f", {added}]}}\n")
+    lab.subject.reload()
