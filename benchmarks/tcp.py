@@ -5,6 +5,9 @@ namespaces on one switch, and share the machine's processors. Every round asks a
 ratio is the median of the rounds' ratios. In the kernel no process relays, so there is no processor time to tell.
 "direct" is the client straight to a server: the most that this machine allows any balancer.
 
+"returning" is the kernel with direct return. It is compared by the whole processor time of a request, that of client,
+balancer and server together, all on one processor: what each balancer adds to "direct", beside what HAProxy adds.
+
 Bulk comes from `sendfile` and is thrown away uncopied (MSG_TRUNC), so that client and server take little. At the end
 each balancer is started anew with 1,000 ports of 10 backends each, and then one port gets other backends: HAProxy and
 nginx read a new file, kubevip is told by its core. It is timed until every fiftieth port answers, and until the new
@@ -19,10 +22,12 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import random
 import resource
 import shutil
 import signal
 import socket
+import statistics
 import sys
 import tempfile
 import threading  # noqa: TID251 -- clients that block, while no loop runs
@@ -45,14 +50,14 @@ from balancers import (
     wrk,
 )
 from report import Row, argument_parser, publish, row
-from tcp_rig import BACKENDS, CHANGED, FEW, IDLE, LISTENERS, MANY, OTHER_WEB, STREAM, WEB, Rig, configure
+from tcp_rig import BACKENDS, CHANGED, FEW, IDLE, LISTENERS, MANY, OTHER_WEB, RETURNING, STREAM, WEB, Rig, configure
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import Host
 
 SUBJECTS = ("kubevip", "kernel", "haproxy", "nginx")
-CASES = ("connections", "requests", "p99", "bulk", "idle", "workers", "listeners")
+CASES = ("connections", "requests", "p99", "bulk", "idle", "workers", "listeners", "whole")
 
 
 def bulk(client: Host, subject: Subject, streams: int, seconds: float) -> float:
@@ -130,6 +135,40 @@ def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
     return rows
 
 
+def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
+    """Measure the processor time of all programs for one request, and how much of it each balancer adds."""
+
+    def list_processes() -> list[int]:
+        return [int(it.name) for it in Path("/proc").iterdir() if it.name.isdigit()]  # those of the sandbox
+
+    def spent() -> float:
+        ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return ended.ru_utime + ended.ru_stime + sum(map(processor_seconds, running))
+
+    def ask(subject: Subject, headers: dict[str, str]) -> float:
+        before = spent()
+        with rig.client.entered():
+            found = wrk(subject, f"http://{subject.address}:{WEB}/", connections=64, seconds=seconds, headers=headers)
+        return (spent() - before) * 1e6 / found["requests"]
+
+    rows: list[Row] = []
+    with contextlib.ExitStack() as stack:
+        subjects = [stack.enter_context(rig.balancer(name, FEW))[0] for name in (RETURNING, "kernel", "haproxy")]
+        subjects.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
+        running, one = list_processes(), {max(os.sched_getaffinity(0))}
+        for pid in running:
+            os.sched_setaffinity(pid, one)
+        for case, headers in (("kept connections", {}), ("new connections", {"Connection": "close"})):
+            costs: dict[str, list[float]] = {it.name: [] for it in subjects}
+            for _ in range(rounds):
+                for subject in random.sample(subjects, len(subjects)):
+                    costs[subject.name].append(ask(subject, headers))
+            rows.append(row(f"whole processor time, {case}", bare := costs.pop(DIRECT), "us", subject=DIRECT))
+            added = {name: [cost - statistics.median(bare) for cost in own] for name, own in costs.items()}
+            rows += beside_peer(f"added processor time, {case}", "us", added)
+    return rows
+
+
 def idle(client: Host, subject: Subject) -> float:
     """Return the megabytes that the workers take with many connections that say nothing."""
     with contextlib.ExitStack() as stack, client.entered():
@@ -184,6 +223,8 @@ def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
             costs = {it.name: many(rig, it.name) for it in plain if it.name != DIRECT}
             for what, unit in (("start", "s"), ("one change", "s"), ("memory", "MB")):
                 rows += [row(f"{LISTENERS:,} listeners, {what}", [costs[it][what]], unit, subject=it) for it in costs]
+        if is_asked("whole"):  # last: it leaves all processes on one processor
+            rows += whole_time(rig, rounds, seconds)
     return rows
 
 

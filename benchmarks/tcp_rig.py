@@ -27,6 +27,8 @@ LISTENERS = 1000
 #: A connection takes two descriptors of a balancer: as many idle ones as this process may have, 10,000 at most.
 IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 200)
 BACKENDS = tuple(str(SUBNET[256 + last]) for last in range(1, 11))
+#: The balancer with direct return, and its virtual IP, which the servers have, too.
+RETURNING, VIP = "returning", SUBNET[100]
 
 SERVERS = """
 daemon off; pid {folder}/servers.pid; error_log /dev/null; worker_processes 1;
@@ -122,6 +124,7 @@ class Rig:
         with self._servers.entered():
             for address in BACKENDS:
                 subprocess.run(["ip", "address", "add", f"{address}/16", "dev", "e0"], check=True)
+        self.network.park("servers", VIP)
         file = self.folder / "servers.conf"
         settings = {"folder": self.folder, "filling": 120 * ".", "connections": 2 * IDLE + 200}
         file.write_text(SERVERS.format(**settings, web=WEB, other=OTHER_WEB))
@@ -138,15 +141,18 @@ class Rig:
         with host.entered():
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
             Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("20000 65000")  # not the ports that it listens on
-        if name.startswith(("kubevip", "kernel")):
+            if name == RETURNING:
+                subprocess.run(["ip", "address", "add", f"{VIP}/32", "dev", "e0"], check=True)
+        address = str(VIP if name == RETURNING else host.address)
+        if name.startswith(("kubevip", "kernel", RETURNING)):
             command = [self._python, __file__, name, "many" if ports is MANY else "few"]
         else:
             command = configure(name, ports, self.folder)
         with host.start(command, environment=environment(), errors=subprocess.DEVNULL) as started:
             try:
                 some = [*list(ports)[::50], max(ports)]
-                took = wait_until(lambda: all(self.answers(str(host.address), it) for it in some), f"{name} answers")
-                yield Subject(name=name, address=str(host.address), port=min(ports), pid=started.pid), took
+                took = wait_until(lambda: all(self.answers(address, it) for it in some), f"{name} answers")
+                yield Subject(name=name, address=address, port=min(ports), pid=started.pid), took
             finally:
                 started.terminate()
 
@@ -177,7 +183,7 @@ async def serve(name: str, ports: Ports) -> None:
 
     from kubevip import Backend, Listener, Serving
     from kubevip.testing import make_host
-    from kubevip_proxy_nft._config import NftConfig
+    from kubevip_proxy_nft._config import NftConfig, NftOptions
     from kubevip_proxy_nft.plugin import NFT
     from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
     from kubevip_proxy_tcp.plugin import TCP
@@ -187,16 +193,17 @@ async def serve(name: str, ports: Ports) -> None:
 
     async with AsyncExitStack() as stack:
         host = make_host(Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        is_kernel = name == "kernel"
+        is_kernel = name in ("kernel", RETURNING)
         opened = NFT.open(NftConfig(), host) if is_kernel else TCP.open(TcpConfig(workers=count_workers(name)), host)
         proxy = await stack.enter_async_context(opened)
-        options = None if is_kernel else TcpOptions(max_connections=IDLE + 100)
+        address = VIP if name == RETURNING else None
+        options = NftOptions(direct=name == RETURNING) if is_kernel else TcpOptions(max_connections=IDLE + 100)
         signals = stack.enter_context(open_signal_receiver(signal.SIGUSR1))
         serving: dict[int, Serving] = {}
 
         async def listen(port: int, to: int) -> None:
             listener = Listener(
-                name=f"l{port}", protocol="tcp", address=None, port=port, backends=backends(to), options=options
+                name=f"l{port}", protocol="tcp", address=address, port=port, backends=backends(to), options=options
             )
             async with proxy.serve(listener, lambda health: None) as serving[port]:
                 await sleep_forever()

@@ -119,6 +119,25 @@ async def proxy(at: Scene, form: Form, folder: Path, tg):
             evolve(first, port=port, options=options),
             evolve(first, port=port + 10, options=options, address=None),
         ]
+    async with balancing(at, form, folder, wanted) as has_effect:
+        yield has_effect
+
+
+@asynccontextmanager
+async def direct_return(at: Scene, form: Form, folder: Path, tg):
+    """By connection, and by client for some clients. The maps have flows when they are saved."""
+    some = NftOptions(
+        direct=True, client_affinity=True, source_ranges=(ip_network("10.0.0.0/8"), ip_network("fd00::/8"))
+    )
+    backends = [at.return_directly(name, form.version) for name in "ab"]
+    first = listener(form.protocol, form.version, *backends, drain_seconds=0, health_check=ONCE)
+    wanted = [evolve(first, address=it, options=NftOptions(direct=True)) for it in form.addresses]
+    async with balancing(at, form, folder, [*wanted, evolve(first, port=6000, options=some)]) as has_effect:
+        yield has_effect
+
+
+@asynccontextmanager
+async def balancing(at: Scene, form: Form, folder: Path, wanted):
     async with NFT.open(NftConfig(), evolve(make_host(folder), machine=read_machine)) as opened:
         serving = []
 
@@ -176,7 +195,7 @@ async def egress(at: Scene, form: Form, folder: Path, tg):
 #: By the package that has the writer.
 ROWS = {
     "kubevip_announce_arp": [fence],
-    "kubevip_proxy_nft": [proxy],
+    "kubevip_proxy_nft": [proxy, direct_return],
     "kubevip_starboard": [starboard],
     "kubevip_firewall": [egress, port_filter],
 }
@@ -232,7 +251,8 @@ async def disturb(has_effect, form: Form) -> str:
     assert "dport 5432 drop" in saved
     listed = json.loads(as_json)["nftables"]
     tables = [it["table"] for it in listed if "table" in it]
-    family, name = next((it["family"], it["name"]) for it in tables if it["name"].startswith("kubevip"))
+    ours = [(it["family"], it["name"]) for it in tables if it["name"].startswith("kubevip")]
+    family, name = next((it for it in ours if it[0] in ("ip", "ip6")), ours[0])
     at_a_boot = partial(load, before=("unshare", "--net"))
     await run_sync(at_a_boot, saved)
     if "typeof" not in saved or "typeof" in as_json:  # 1.0.6 writes no `typeof` in JSON

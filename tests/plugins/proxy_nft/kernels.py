@@ -58,7 +58,7 @@ def _serve_tcp(server: socket.socket, name: str) -> None:
 def _serve_udp(server: socket.socket, name: str) -> None:
     while True:
         try:
-            _, peer = server.recvfrom(99)
+            _, peer = server.recvfrom(9999)
         except OSError:
             return
         if peer is None:  # it was shut down
@@ -87,6 +87,26 @@ class Scene:
                     server.listen()
                 self.servers.setdefault(name, []).append(server)
                 threading.Thread(target=work, args=(server, name), daemon=True).start()
+
+    def return_directly(self, name: str, version: int = 4, *, has_address: bool = True) -> Backend:
+        """Set a backend up for direct return. A server of UDP has to answer from the virtual IP, so it binds that."""
+        run(
+            "ip", "address", "change", f"{VIPS[6]}/128", "dev", "e0", "nodad", "preferred_lft", "0"
+        )  # as `address` does
+        with self.backends[name].entered():
+            for setting, value in (("arp_ignore", "1"), ("arp_announce", "2")):
+                Path("/proc/sys/net/ipv4/conf/all", setting).write_text(value)
+            if has_address:
+                run("ip", "address", "add", str(VIPS[version]), "dev", "lo", *["nodad"] * (version == 6))
+                wait_for_local_routes()
+                server = socket.socket(socket.AF_INET if version == 4 else socket.AF_INET6, socket.SOCK_DGRAM)
+                server.bind((str(VIPS[version]), PORT))
+                self.servers[name].append(server)
+                threading.Thread(target=_serve_udp, args=(server, name), daemon=True).start()
+            server = socket.create_server(("", PORT), family=socket.AF_INET6, dualstack_ipv6=True, backlog=1024)
+            self.servers[name].append(server)
+            threading.Thread(target=_serve_tcp, args=(server, name), daemon=True).start()
+        return evolve(self.backend(name, version), port=PORT)
 
     def stop(self, name: str) -> None:
         for server in self.servers.pop(name):

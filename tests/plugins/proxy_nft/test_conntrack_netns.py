@@ -59,7 +59,7 @@ def test_udp_client_gets_a_backend_that_comes_late(version: int, is_bound: bool)
             await until(lambda: say_soon(client), "refused")
             serving.set_backends([b])
             await until(lambda: say_soon(client)[:1], "b")
-        with closing(ConnectionCloser()) as closer:
+        with closing(ConnectionCloser(None)) as closer:
             elsewhere = Balanced(transport=17, address=ip_address(b.address), port=PORT)
             return [first, len(await closer.connections(elsewhere, is_translated=False))]
 

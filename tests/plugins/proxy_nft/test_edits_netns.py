@@ -20,8 +20,8 @@ from kubevip.testing import make_host, make_tenure
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
-from kubevip_proxy_nft._kernel import table
-from kubevip_proxy_nft._serving import KernelListener
+from kubevip_proxy_nft._kernel import kept_table, table
+from kubevip_proxy_nft._translating import TranslatingListener
 from kubevip_proxy_nft.plugin import NFT
 
 pytestmark = pytest.mark.netns
@@ -68,7 +68,7 @@ def hears_nothing(at) -> bool:
 
 
 def test_every_option_applies_beside_an_open_connection() -> None:
-    assert EDITS.keys() == fields_dict(NftOptions).keys()
+    assert EDITS.keys() == fields_dict(NftOptions).keys() - {"direct"}  # which restarts the listener
 
     async def act(at, proxy):
         now, seen = listener("tcp", 4, at.backend("a"), at.backend("b"), options=NftOptions()), {}
@@ -142,7 +142,7 @@ def test_takeover_needs_no_check_and_no_transaction() -> None:
 
 def test_next_version_goes_on_with_table_checks_and_connections(tmp_path, monkeypatch) -> None:
     """It ends the old connections to a backend that it does not have, and removes a listener that it does not have."""
-    monkeypatch.setattr(table, "ADOPTION_SECONDS", 1.0)
+    monkeypatch.setattr(kept_table, "ADOPTION_SECONDS", 1.0)
     host = evolve(make_host(tmp_path), machine=read_machine)
 
     async def main(at):
@@ -151,7 +151,7 @@ def test_next_version_goes_on_with_table_checks_and_connections(tmp_path, monkey
         with roles(at, a=200, b=503) as answering, pytest.MonkeyPatch.context() as patch:
             answering.set()
             patch.setattr(table.Table, "close", lambda self: None)  # a process that becomes the next one tidies nothing
-            patch.setattr(KernelListener, "leave", lambda self: anyio.lowlevel.checkpoint())
+            patch.setattr(TranslatingListener, "leave", lambda self: anyio.lowlevel.checkpoint())
             reports = []
             async with NFT.open(NftConfig(), host) as old, old.serve(wanted, reports.append):
                 async with old.serve(listener("udp", 4, at.backend("b")), ignore), old.hand_over(10) as describe:

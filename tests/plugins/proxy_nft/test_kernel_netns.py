@@ -36,7 +36,8 @@ from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 from kubevip_proxy_nft._examination import find_dropping_chains
 from kubevip_proxy_nft._kernel import will
-from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
+from kubevip_proxy_nft._kernel.kept_table import Wanted
+from kubevip_proxy_nft._kernel.table import Table, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
 from kubevip_proxy_nft._turns import order_at_random

@@ -7,6 +7,8 @@ from typing import Literal
 
 from attrs import frozen
 
+from kubevip import LoadBalancer
+
 
 @frozen(kw_only=True)
 class NftConfig:
@@ -31,3 +33,20 @@ class NftOptions:
     their answers through this machine: it is their router."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks whose clients are let in; all others are refused. Default: all clients."""
+    direct: bool = False
+    """Whether packets go to the backends as they are, and the backends answer the clients themselves. They need the
+    virtual IP, and a segment in common with the nodes. Connections then survive the loss of a node."""
+
+    def __attrs_post_init__(self) -> None:
+        """Check how the options relate.
+
+        :raises ValueError: naming the field.
+        """
+        if self.direct and self.balance != "random":
+            raise ValueError("balance: with `direct` all nodes choose a backend by a hash of the client; leave it out")
+
+
+def is_direct(balancer: LoadBalancer) -> bool:
+    """Return whether a load balancer of this proxy has direct return."""
+    options = balancer.options.get(balancer.proxy)
+    return isinstance(options, NftOptions) and options.direct

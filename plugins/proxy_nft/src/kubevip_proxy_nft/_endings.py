@@ -27,6 +27,11 @@ NAMED_SECONDS = 60.0
 Described = tuple[str, int, str | None]
 
 
+def read_backends(described: Iterable[Described]) -> dict[End, Backend]:
+    """Return the backends that the previous version has described."""
+    return {(ip_address(ip), port): Backend(address=ip, port=port, host=host) for ip, port, host in described}
+
+
 class Endings:
     """Ends the connections to the port of `balanced` when it is time.
 
@@ -42,10 +47,7 @@ class Endings:
         before: Iterable[Described] = (),
     ) -> None:
         self._closer, self._balanced, self._settle = closer, balanced, settle
-        self.had: dict[End, Backend] = {
-            (ip_address(address), port): Backend(address=address, port=port, host=host)
-            for address, port, host in before
-        }
+        self.had = read_backends(before)
         """The backends that may have connections."""
         self._ends_at: dict[End, float] = {}  # when the connections to some of them end
         self._spared: set[End] = set()  # those among them whose connections are only looked for then

@@ -18,6 +18,7 @@ from kubevip_netfilter.nftables import DROP, INET
 from kubevip_netfilter.reverse_path import strict_filter
 from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft import _conditions
+from kubevip_proxy_nft._config import is_direct
 from kubevip_proxy_nft._kernel.settings import read_conditions
 
 if TYPE_CHECKING:
@@ -35,6 +36,9 @@ _FAMILY_NAMES = {INET: "inet", FAMILIES[4].protocol: "ip", FAMILIES[6].protocol:
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
     """Return findings about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
+    outlook = evolve(outlook, load_balancers=tuple(it for it in outlook.load_balancers if not is_direct(it)))
+    if not outlook.load_balancers:  # direct return needs none of these
+        return ()
     versions = set(_versions(outlook))
     findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
     if versions:

@@ -11,12 +11,14 @@ from anyio import CapacityLimiter, create_task_group, sleep, to_thread
 from attrs import evolve
 
 from kubevip import in_turns
-from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import close_sockets, reserve_port
+from kubevip_proxy_nft._direct.listener import DirectListener
 from kubevip_proxy_nft._kernel.counters import read_counts
 from kubevip_proxy_nft._kernel.settings import Settings
-from kubevip_proxy_nft._ports import refuse_own_server, reserve_datagrams
-from kubevip_proxy_nft._serving import KernelListener
+from kubevip_proxy_nft._ports import reserve_datagrams
+from kubevip_proxy_nft._rules.table import key_of
+from kubevip_proxy_nft._serving import KernelListener, options_of, place_of
+from kubevip_proxy_nft._translating import TranslatingListener
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
@@ -24,7 +26,9 @@ if TYPE_CHECKING:
 
     from kubevip import Handover, Listener, ListenerHealth, Machine, Serving, Standby
     from kubevip_dataplane.pool import WorkerPool
+    from kubevip_proxy_nft._direct.listener import DirectReturn
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
+    from kubevip_proxy_nft._kernel.kept_table import KeptTable
     from kubevip_proxy_nft._kernel.table import Table
 
 log = logging.getLogger("kubevip.nft")
@@ -49,12 +53,14 @@ class NftProxy:
         self,
         table: Table,
         closer: ConnectionCloser,
+        direct: DirectReturn,
         pool: WorkerPool,
         machine: Callable[[], Machine],
         before: Mapping[str, Any],
     ) -> None:
         self._before = dict(before.get("backends", {}))
         self._table, self._closer, self._pool = table, closer, pool
+        self._direct, self._tables = direct, (table, *direct.tables.values())
         self._settings = Settings(machine, self._notify_all)
         self._served: dict[KernelListener, None] = {}
 
@@ -64,27 +70,36 @@ class NftProxy:
             tg.start_soon(self._settings.run)
             tg.start_soon(self._count)
             tg.start_soon(self._follow_repairs)
-            problem = ""
-            while True:
-                problem = await self._table.problem.wait_for_change(problem)
-                self._notify_all()
+            tg.start_soon(self._direct.flows.run)
+            tg.start_soon(self._direct.probes.run)
+            for table in self._tables:
+                tg.start_soon(self._follow_problem, table)
+
+    async def _follow_problem(self, table: KeptTable) -> None:
+        problem = ""
+        while True:
+            problem = await table.problem.wait_for_change(problem)
+            self._notify_all()
+
+    def _list_translating(self) -> list[TranslatingListener]:
+        return [it for it in self._served if isinstance(it, TranslatingListener)]
 
     async def _follow_repairs(self) -> None:
         repairs = 0
         while True:
             repairs = await self._table.repairs.wait_for_change(repairs)
-            for served in self._served:
+            for served in self._list_translating():
                 served.note_gap()
 
     async def _count(self) -> None:
         limiter, is_refused = CapacityLimiter(1), False
         while True:
             took = 0.0
-            if listeners := frozenset(served.key for served in self._served):
+            if listeners := frozenset(served.key for served in self._list_translating()):
                 try:
                     read = partial(read_counts, self._table.name, listeners)
                     counts, took = await to_thread.run_sync(read, limiter=limiter)
-                    async for served in in_turns(tuple(self._served)):
+                    async for served in in_turns(self._list_translating()):
                         served.count(counts.get(served.key, {}))
                     is_refused = False
                 except OSError as error:  # while the table is made anew
@@ -119,27 +134,24 @@ class NftProxy:
     async def _prepared(
         self, listener: Listener, report: Callable[[ListenerHealth], None], *, listens: bool
     ) -> AsyncGenerator[KernelListener]:
-        served = KernelListener(
-            self._table,
-            self._closer,
-            self._pool,
-            listener,
-            self._settings,
-            report,
-            self._before,
-            is_bound=listener.is_bound or not listens,
-        )
-        refuse_own_server(listener)
+        before = self._before.pop(key_of(place_of(listener)).hex(), ())
+        served: KernelListener
+        if options_of(listener).direct:
+            served = DirectListener(self._direct, self._pool, listener, report, before)
+        else:
+            is_bound = listener.is_bound or not listens
+            served = TranslatingListener(
+                self._table, self._closer, self._pool, listener, self._settings, report, before, is_bound=is_bound
+            )
         self._served[served] = None
         try:
             served.enter()
             if listens:
                 served.listen(listener.tenure)
-            await self._table.settle()
-            if self._table.problem.value:
-                raise ProxyError(f"load balancer {listener.name!r}: {self._table.problem.value}")
+            await served.settle()
             async with create_task_group() as tg:
-                tg.start_soon(served.endings.run)
+                if isinstance(served, TranslatingListener):
+                    tg.start_soon(served.endings.run)
                 try:
                     yield served
                 finally:
@@ -154,11 +166,13 @@ class NftProxy:
 
         def describe() -> Handover:
             table, of_pool = self._table.describe(), self._pool.hand_over()
-            backends = {served.key.hex(): served.endings.describe() for served in self._served}
-            return evolve(of_pool, state={**of_pool.state, "table": table, "backends": backends})
+            backends = {served.key.hex(): served.describe() for served in self._served}
+            direct = {f"table{it.version}": it.describe() for it in self._direct.tables.values() if it.listeners}
+            return evolve(of_pool, state={**of_pool.state, "table": table, "backends": backends, **direct})
 
         yield describe
 
     def status(self) -> Mapping[str, object]:
         """Return the proxy's fields for `kubevip status`."""
-        return {**self._pool.status(), "listeners": self._table.listeners, "problem": self._table.problem.value}
+        problem = next(filter(None, (table.problem.value for table in self._tables)), "")
+        return {**self._pool.status(), "listeners": sum(it.listeners for it in self._tables), "problem": problem}

@@ -1,42 +1,35 @@
-"""One listener in the kernel: its backends, its rules, and its health.
+"""One listener in the kernel: its backends, and its health.
 
 A listener that stands by checks its backends, and has its rules in the kernel already. So a takeover waits neither for
-a check nor for a transaction: one order gives the rules their effect.
+a check nor for a transaction.
 """
 
 from __future__ import annotations
 
 import logging
+from abc import ABC, abstractmethod
 from ipaddress import ip_address
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from anyio import CancelScope, move_on_after
 from attrs import evolve
 
 from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
-from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._config import NftOptions
-from kubevip_proxy_nft._endings import Endings
-from kubevip_proxy_nft._kernel.settings import is_local
-from kubevip_proxy_nft._ports import refuse_own_server
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
-from kubevip_proxy_nft._rules.table import elements_of, end_of, key_of
+from kubevip_proxy_nft._rules.table import key_of
 from kubevip_proxy_nft._selection import read_address, select, without_other_versions
 from kubevip_proxy_nft._tally import Tally
-from kubevip_proxy_nft._turns import ORDERS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, MutableMapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Tenure
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_proxy_nft._endings import Described
-    from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.counters import Counted
-    from kubevip_proxy_nft._kernel.settings import Settings
-    from kubevip_proxy_nft._kernel.table import Table
+    from kubevip_proxy_nft._kernel.kept_table import KeptTable
     from kubevip_proxy_nft._rules.connections import End
 
 log = logging.getLogger("kubevip.nft")
@@ -48,34 +41,29 @@ SETTLE_SECONDS = 5.0
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), fall=1)
 
 
-class KernelListener:
+class KernelListener(ABC):
     """A listener that the kernel balances. A `kubevip.Standby` that takes edits.
 
-    :param before: the backends that each listener of the previous version gave connections, by its key in hex.
     :raises ProxyError: when the listener has options of another provider.
     """
 
+    is_direct: ClassVar[bool]
+
     def __init__(
         self,
-        table: Table,
-        closer: ConnectionCloser,
+        table: KeptTable,
         pool: WorkerPool,
         listener: Listener,
-        settings: Settings,
         report: Callable[[ListenerHealth], None],
-        before: MutableMapping[str, Sequence[Described]],
         *,
         is_bound: bool,
     ) -> None:
-        self._table, self._listener, self._settings = table, listener, settings
+        self._table, self._listener = table, listener
         self._health = HealthTeller(listener.name, report)
         self._watch = BackendWatch(pool, listener.backends, _check_of(listener), self._update)
-        address = None if listener.address is None else ip_address(str(listener.address).partition("%")[0])
-        place = Balanced(transport=TRANSPORTS[listener.protocol], address=address, port=listener.port)
-        self._balanced = _with_options(place, listener)
-        self.key = key_of(place)
+        self._balanced = _with_options(place_of(listener), listener)
+        self.key = key_of(self._balanced)
         """The listener's key in the table."""
-        self.endings = Endings(closer, place, table.settle, before.pop(self.key.hex(), ()))
         self._tally = Tally()
         self._is_bound = is_bound
         self._drain_seconds = 0.0 if is_bound else listener.drain_seconds
@@ -90,13 +78,14 @@ class KernelListener:
         self._watch.set_backends(backends)
         self._update()
 
+    @abstractmethod
     def set_drain(self, seconds: float) -> None:
         """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
-        self._drain_seconds = seconds
-        self.endings.set_drain(seconds)
 
     def edit(self, listener: Listener) -> bool:
         """Go on as `listener`, in one transaction; see `kubevip.abc.SupportsEdits`."""
+        if options_of(listener).direct != self.is_direct:
+            return False
         self._balanced = _with_options(self._balanced, listener)
         self._listener, self._health.name = listener, listener.name
         if not self._is_bound:
@@ -112,34 +101,16 @@ class KernelListener:
                 f"load balancer {self._listener.name!r}: {self._on} is not balanced, because this node no longer leads "
                 f"group {tenure.group!r}"
             )
-        refuse_own_server(self._listener)
-        if self._balanced.address is not None:
-            try:
-                self._table.serve(self._balanced.address, self)
-            except OSError as error:
-                self._table.stop_serving(self._balanced.address, self)
-                raise ProxyError(f"load balancer {self._listener.name!r}: no packet leaves by lo: {error}") from error
+        self._begin()
         self._is_listening = True
 
     def relay(self) -> None:
         """Note that the address is there."""
-        self._plan_endings(self._balanced.targets)
-        self.note_gap()
         log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._listener.backends))
 
+    @abstractmethod
     async def close(self) -> None:
-        """Balance no more, and end the connections or let them drain; returns when it is done, also when cancelled."""
-        if not self._is_listening:
-            return
-        self._is_listening = False
-        if self._balanced.address is not None:
-            self._table.stop_serving(self._balanced.address, self)
-        with CancelScope(shield=True):  # bounded by the drain
-            if self._is_leaving:
-                with move_on_after(SETTLE_SECONDS):
-                    await self._table.settle()
-            await self.endings.end_all(self._drain_seconds)
-        log.info("closed listener=%r on=%s", self._listener.name, self._on)
+        """Balance no more; returns when it is done, also when cancelled."""
 
     # Calls from the proxy
 
@@ -148,17 +119,22 @@ class KernelListener:
         self._watch.enter()
         self._update()
 
+    async def settle(self) -> None:
+        """Return when the kernel has the rules.
+
+        :raises ProxyError: when it refuses them.
+        """
+        await self._table.settle()
+        if self._table.problem.value:
+            raise ProxyError(f"load balancer {self._listener.name!r}: {self._table.problem.value}")
+
+    @abstractmethod
     async def leave(self) -> None:
         """End the checks, remove the rules, and close."""
-        self._is_leaving = True
-        self._watch.leave()
-        self._table.remove(self.key, self)
-        await self.close()
 
-    def note_gap(self) -> None:
-        """Give backends to the clients of UDP that began to send while the kernel had none for them."""
-        if self._listener.protocol == "udp" and self._is_listening:
-            self.endings.forget_refused()
+    @abstractmethod
+    def describe(self) -> list[Described]:
+        """Return the backends that may have connections, for the next version."""
 
     def count(self, counts: Mapping[bytes, Counted]) -> None:
         """Record the kernel's counters, by the keys of backends."""
@@ -169,23 +145,43 @@ class KernelListener:
         """Report the listener's health to the core, if it has changed."""
         if self._is_leaving:
             return
-        problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem
-        problem = problem or self._find_blockage()
-        tally, traffic = self._tally, dict[str, Traffic]()
-        for end, backend in self._known().items():
-            traffic[str(backend)] = tally.of(end_of(*end), has_bytes=not self._table.has_flowtable)
+        problem, is_unusable = self._find_problem()
         used = {str(it) for it in self._backends if it.weight}
         is_dark = self._listener.health_check is not None and bool(used) and used <= self._down.keys()
         self._health.tell(
             self._backends,
             self._down,
-            connections=tally.connections,
-            accepted=tally.accepted,
+            connections=self._tally.connections,
+            accepted=self._tally.accepted,
             problem=problem,
-            is_unusable=is_dark or (bool(problem) and bool(self._settings.find_lack_of_forwarding(self._balanced))),
-            traffic=traffic,
-            warning=self._watch.find_warning(),
+            is_unusable=is_dark or is_unusable,
+            traffic={str(backend): self._traffic_of(end) for end, backend in self._known().items()},
+            warning=self._find_warning(),
         )
+
+    # The parts that differ
+
+    def _begin(self) -> None:  # noqa: B027 -- not every listener needs that
+        """Give the rules their effect."""
+
+    @abstractmethod
+    def _apply(self, targets: Sequence[Target]) -> None:
+        """Queue the rules for `_balanced`, which has these new targets."""
+
+    @abstractmethod
+    def _find_problem(self) -> tuple[str, bool]:
+        """Return why the listener cannot serve well, and whether it turns every client away."""
+
+    @abstractmethod
+    def _traffic_of(self, end: End) -> Traffic:
+        """Return the counts of a backend."""
+
+    def _find_warning(self) -> str:
+        return self._watch.find_warning()
+
+    def _find_unusable(self) -> dict[str, str]:
+        """Return why backends are down although they may pass their check, by `str(backend)`."""
+        return {}
 
     # Updates of the kernel
 
@@ -193,16 +189,11 @@ class KernelListener:
         """Give the kernel the backends for new connections, and report the health to the core."""
         if self._is_leaving:
             return
-        watch, before = self._watch, self._balanced
-        self._backends = without_other_versions(watch.backends, before.versions)
+        self._backends = without_other_versions(self._watch.backends, self._balanced.versions)
         targets, is_waiting = self._choose_targets()
-        if _versions(targets) - _versions(before.targets):
-            self.note_gap()
-        self._balanced = evolve(before, targets=targets, is_waiting=is_waiting and not targets)
+        self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
         if not (is_waiting and self._table.has_inherited(self.key)):  # else the previous version's backends go on
-            self._plan_endings(targets)
-            former = frozenset(Target(address=address, port=port) for address, port in self.endings.had)
-            self._table.put(self.key, self, elements_of(evolve(self._balanced, former=former), ORDERS[before.draws]))
+            self._apply(targets)
         self.report_health()
 
     def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
@@ -213,6 +204,7 @@ class KernelListener:
             unchecked = {str(it) for it in self._backends if watch.address(it) is None} & {*unchecked}
         checked = [it for it in self._backends if str(it) not in unchecked]
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
+        down = self._find_unusable() | down
         targets, self._down = select(checked, down, watch.address, self._balanced.versions)
         has_main = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
         awaited = [it for it in self._backends if it.weight and str(it) in unchecked]
@@ -221,30 +213,16 @@ class KernelListener:
         out = {end for end, it in self._known().items() if str(it) in self._down or not it.weight}
         return tuple(it for it in self._balanced.targets if (it.address, it.port) not in out), True
 
-    def _plan_endings(self, targets: Sequence[Target]) -> None:
-        """In UDP connections always end with their backend: a client that keeps its port would keep it for ever."""
-        known, check, is_udp = self._known(), self._listener.health_check, self._listener.protocol == "udp"
-        backends = self.endings.had | known if self._is_listening else {}  # on standby others may lead connections
-        closes = is_udp or (check is not None and check.close_connections)
-        self.endings.plan(
-            {end: backends[end] for it in targets if (end := (it.address, it.port)) in backends},
-            known,
-            {end for end, it in known.items() if str(it) in self._down} if closes else (),
-            lambda backend: not is_udp and self._watch.is_still_named(backend),
-            self._listener.drain_seconds,
-        )
-
     def _known(self) -> dict[End, Backend]:
         """Return the backends whose addresses are known."""
         address_of = self._watch.address
         return {(read_address(host), it.port): it for it in self._backends if (host := address_of(it)) is not None}
 
-    def _find_blockage(self) -> str:
-        """Describe the problem if new connections do not leave this machine, unless its own servers get them."""
-        for target in self._balanced.targets if self._tally.stuck else ():
-            if end_of(target.address, target.port) in self._tally.stuck and not is_local(target.address):
-                return _conditions.show(_conditions.blocked(target.address.version))
-        return ""
+    @property
+    def _closes_when_down(self) -> bool:
+        """In UDP connections always end with their backend: a client that keeps its port would keep it for ever."""
+        check = self._listener.health_check
+        return self._listener.protocol == "udp" or (check is not None and check.close_connections)
 
     @property
     def _on(self) -> str:
@@ -255,17 +233,28 @@ def _check_of(listener: Listener) -> BackendCheck | None:
     return listener.health_check or (DEFAULT_CHECK if listener.protocol == "tcp" else None)
 
 
-def _with_options(balanced: Balanced, listener: Listener) -> Balanced:
+def place_of(listener: Listener) -> Balanced:
+    """Return a listener without its options and backends."""
+    address = None if listener.address is None else ip_address(str(listener.address).partition("%")[0])
+    return Balanced(transport=TRANSPORTS[listener.protocol], address=address, port=listener.port)
+
+
+def options_of(listener: Listener) -> NftOptions:
+    """Return the options of a listener.
+
+    :raises ProxyError: when they are those of another provider.
+    """
     options = listener.options if listener.options is not None else NftOptions()
     if not isinstance(options, NftOptions):
         raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
+    return options
+
+
+def _with_options(balanced: Balanced, listener: Listener) -> Balanced:
+    options = options_of(listener)
     return evolve(
         balanced,
         is_masqueraded=options.masquerade,
         draws="source" if options.client_affinity else "turns" if options.balance == "roundRobin" else "random",
         sources=options.source_ranges,
     )
-
-
-def _versions(targets: Sequence[Target]) -> set[int]:
-    return {target.address.version for target in targets}

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kubevip import Provider, hookimpl
-from kubevip_proxy_nft._config import NftConfig, NftOptions
+from kubevip_proxy_nft._config import NftConfig, NftOptions, is_direct
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
@@ -18,24 +19,34 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
-    """Make the table, and start the worker that checks the backends; both are gone when this is left."""
+    """Make the tables, and start the worker that checks the backends; all are gone when this is left."""
     from anyio import create_task_group
 
     from kubevip_dataplane.pool import open_pool
+    from kubevip_proxy_nft._direct.flows import Flows
+    from kubevip_proxy_nft._direct.listener import DirectReturn
+    from kubevip_proxy_nft._direct.probes import Probes
+    from kubevip_proxy_nft._direct.table import DirectTable
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.settings import subnet_devices
-    from kubevip_proxy_nft._kernel.table import open_table
+    from kubevip_proxy_nft._kernel.table import keep_table, open_table
+    from kubevip_proxy_nft._kernel.tickles import open_tickles
     from kubevip_proxy_nft._proxy import NftProxy
 
     devices = subnet_devices(host.machine()) if config.flowtable else ()
     before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
     async with (
         open_table(host, devices, before.get("table")) as table,
+        keep_table(host, partial(DirectTable, table.name, 4), before.get("table4")) as table4,
+        keep_table(host, partial(DirectTable, table.name, 6), before.get("table6")) as table6,
         open_pool("kubevip_dataplane.tcp", 1, host.rng, host.handed_over, state_dir=host.state_dir) as pool,
+        open_tickles() as tell,
         create_task_group() as tg,
     ):
-        with closing(ConnectionCloser()) as closer:
-            proxy = NftProxy(table, closer, pool, host.machine, before)
+        with closing(ConnectionCloser(tell)) as closer:
+            tables = {4: table4, 6: table6}
+            direct = DirectReturn(tables, Flows(tables, host.notes, tell), Probes(tables))
+            proxy = NftProxy(table, closer, direct, pool, host.machine, before)
             tg.start_soon(proxy.run)
             try:
                 yield proxy
@@ -45,9 +56,9 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_nft(config: NftConfig, outlook: Outlook) -> Description:
     """Describe the listeners that would be balanced here."""
-    from kubevip_dataplane.description import describe
+    from kubevip_proxy_nft._direct.description import describe_direct
 
-    return describe("kernel", outlook)
+    return describe_direct(outlook)
 
 
 async def examine_nft(config: NftConfig, outlook: Outlook) -> Sequence[Finding]:
@@ -72,6 +83,7 @@ NFT = Provider(
     options=NftOptions,
     protocols=("tcp", "udp"),
     checks_backends=True,
+    passes_on=is_direct,
     describe=describe_nft,
     examine=examine_nft,
     cleanup=cleanup_nft,

@@ -14,6 +14,7 @@ from kubevip_proxy_nft._rules.table import key_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from kubevip_proxy_nft._kernel.tickles import Tell
     from kubevip_proxy_nft._rules.balanced import Balanced
     from kubevip_proxy_nft._rules.connections import Connection
 
@@ -37,7 +38,8 @@ class ConnectionCloser:
     moment, with their address, share one list.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tell: Tell) -> None:
+        self._tell = tell
         self._conntrack: Conntrack | None = None
         self._next: dict[bool, _Listing] = {}  # listings that have not begun, by `is_translated`
         self._lock, self._limiter = Lock(), CapacityLimiter(1)
@@ -62,11 +64,13 @@ class ConnectionCloser:
         return [one for one in listing.found.get(key, ()) if one.is_translated == is_translated]
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """End connections, and notify their clients."""
+        """End connections, and notify their clients and backends."""
         if connections:
             with CancelScope(shield=True):
                 async with self._lock:
                     await self._work(lambda conntrack: conntrack.end(connections))
+                waiting = [one.to_tickle for one in connections if one.to_tickle is not None]
+                await self._tell([client for client, _ in waiting], [backend for _, backend in waiting])
 
     def close(self) -> None:
         """Close the socket."""

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
-import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from kubevip_netfilter.conntrack import is_over, request_for_all
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
-from kubevip_proxy_nft._rules.connections import tickle_ack
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from kubevip_proxy_nft._rules.balanced import Balanced
     from kubevip_proxy_nft._rules.connections import Connection
-
-_TCP = 6
 
 
 class Conntrack(NetlinkSocket):
@@ -49,7 +46,7 @@ class Conntrack(NetlinkSocket):
         :raises OSError: when the kernel refuses.
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
-        for _, _, body, _ in self.ask(messages.request_for_all(is_translated=is_translated)):
+        for _, _, body, _ in self.ask(request_for_all(is_translated=is_translated)):
             place = messages.place_of(body)
             listener = None if place is None else messages.listener_among(place[0], found)
             if listener is not None:
@@ -61,32 +58,18 @@ class Conntrack(NetlinkSocket):
 
         :raises OSError: when the kernel refuses.
         """
-        for _, _, body, _ in self.ask(messages.request_for_all()):
-            if (place := messages.place_of(body)) is not None and not messages.is_over(body):
+        for _, _, body, _ in self.ask(request_for_all()):
+            if (place := messages.place_of(body)) is not None and not is_over(body):
                 yield place
 
     def end(self, connections: Iterable[Connection]) -> None:
-        """Delete connections in the kernel, and let clients of TCP learn of their end.
+        """Delete connections in the kernel.
 
         :raises OSError: when the kernel refuses.
         """
         for one in connections:
-            try:
+            with suppress(FileNotFoundError):  # it ended by itself
                 list(self.ask(messages.ending(one)))
-            except FileNotFoundError:
-                continue  # it ended by itself
-            if one.transport == _TCP and not one.is_over:
-                _tickle(one)
-
-
-def _tickle(connection: Connection) -> None:
-    """Send the client a tickle ACK, so that it learns of the connection's end."""
-    client = connection.client[0]
-    family = socket.AF_INET6 if client.version == 6 else socket.AF_INET
-    with contextlib.suppress(OSError):  # then the client learns of it with its next packet
-        with socket.socket(family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW) as raw:
-            raw.setblocking(False)
-            raw.sendto(tickle_ack(connection.listener, connection.client), (str(client), 0))
 
 
 def explain(error: OSError) -> str:

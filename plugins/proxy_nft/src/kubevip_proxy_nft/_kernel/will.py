@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from kubevip_netfilter.nftables import INET, remove_table
+from kubevip_netfilter.nftables import INET, IP, IP6, remove_table
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 FUNCTION = "kubevip_proxy_nft._kernel.will:withdraw"
 ORDER = 90  # after the addresses are silent
+#: The proxy has a table of the same name in each.
+FAMILIES = {INET: "inet", IP: "ip", IP6: "ip6"}
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
@@ -14,20 +16,21 @@ if TYPE_CHECKING:
 
 
 def withdraw(table: bytes) -> Iterator[None]:
-    """Remove the table. The peers need not wait for that: its rules have no effect without the addresses.
+    """Remove the tables. The peers need not wait for that: their rules have no effect without the addresses.
 
     :raises OSError: when the kernel refuses.
     """
     yield
     with NftablesSocket() as netlink:
-        remove(netlink, table.decode())
+        for family in FAMILIES:
+            remove(netlink, table.decode(), family)
 
 
-def remove(netlink: NftablesSocket, table: str) -> bool:
+def remove(netlink: NftablesSocket, table: str, family: int) -> bool:
     """Remove a table; return whether there was one.
 
     :raises OSError: when the kernel refuses.
     """
-    if is_there := netlink.has_table(INET, table):
-        netlink.commit(remove_table(INET, table))
+    if is_there := netlink.has_table(family, table):
+        netlink.commit(remove_table(family, table))
     return is_there

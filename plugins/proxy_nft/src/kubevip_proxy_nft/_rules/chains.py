@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
 #: All nodes draw alike for a client address.
-_SEED = 0x6B766970
+SEED = 0x6B766970
 #: The chain of listeners that wait for a first check.
 WAITING = "waiting"
 
@@ -62,7 +62,7 @@ def _rules_that_draw(ip: str, place: str, transport: str, draws: str, count: str
         rules.append(to.is_ip(version) + key + unknown + nft.verdict(nft.ACCEPT))
     if draws == "source":
         drawn = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
-        drawn += to.digest(word, word + 1, family.size, turns, _SEED)
+        drawn += to.digest(word, word + 1, family.size, turns, SEED)
     else:
         drawn = to.draw(word, turns, is_random=draws == "random")
     leads = to.look_up(f"backends{version}_{place}", 0) + to.lead_to(family.protocol, 0, family.words)

@@ -131,10 +131,19 @@ def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
 
 
 class TransactionDraft:
-    """The changes of one transaction, beginning with a table that has the chains `chains`."""
+    """The changes of one transaction, beginning with a table that has the chains `chains`.
 
-    def __init__(self, table: str, chains: Iterable[str]) -> None:
-        self._table, self.chains = table, set(chains)
+    :param rules_of: returns the rules of a chain that an element names.
+    """
+
+    def __init__(
+        self,
+        table: str,
+        chains: Iterable[str],
+        family: int = INET,
+        rules_of: Callable[[str], Iterable[bytes]] = chains.rules_that_draw,
+    ) -> None:
+        self._table, self.chains, self._family, self._rules_of = table, set(chains), family, rules_of
         self._new_chains: list[Change] = []
         self._old_chains: dict[str, None] = {}
         self.size = 0
@@ -162,19 +171,19 @@ class TransactionDraft:
         self._old_chains.pop(chain, None)
         if chain not in self.chains and chain != chains.WAITING:
             self.chains.add(chain)
-            self._new_chains += nft.add_chain(INET, self._table, chain, chains.rules_that_draw(chain))
+            self._new_chains += nft.add_chain(self._family, self._table, chain, self._rules_of(chain))
 
     def changes(self) -> list[Change]:
         """Return the changes of the transaction."""
         changes = [*self._new_chains, *self._elements(nft.DELSETELEM, self._gone)]
         for chain in self._old_chains:
             self.chains.discard(chain)
-            changes.append(Change(INET, nft.DELCHAIN, 0, nft.text(1, self._table) + nft.text(3, chain)))
+            changes.append(Change(self._family, nft.DELCHAIN, 0, nft.text(1, self._table) + nft.text(3, chain)))
         return [*changes, *self._elements(nft.NEWSETELEM, self._added)]
 
     def _elements(self, kind: int, found: Mapping[str, Elements]) -> Iterator[Change]:
         for title, elements in found.items():
-            yield from nft.change_elements(kind, INET, self._table, title, list(_encode(elements)))
+            yield from nft.change_elements(kind, self._family, self._table, title, list(_encode(elements)))
 
 
 def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence[int]]) -> dict[str, Elements]:
@@ -204,9 +213,7 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             key + struct.pack("=I", turn): ends[index] for turn, index in enumerate(turns)
         }
         if balanced.sources:
-            found[f"sources{version}_{place}_{TRANSPORT_NAMES[balanced.transport]}"] = {
-                key[4:] + first: RangeEnd(key[4:] + last) for first, last in _ranges(balanced.sources, version)
-            }
+            found[f"sources{version}_{place}_{TRANSPORT_NAMES[balanced.transport]}"] = sources_of(balanced, version)
         if balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
             found[f"masquerade{version}_{place}"] = dict.fromkeys(keys)
@@ -218,6 +225,12 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             name = f"{title}{target.address.version}_{place}"
             found[name] = {**found.get(name, {}), **counted}
     return found
+
+
+def sources_of(balanced: Balanced, version: int) -> Elements:
+    """Return the elements for the clients that a listener lets in."""
+    key = key_of(balanced)[4:]
+    return {key + first: RangeEnd(key + last) for first, last in _ranges(balanced.sources, version)}
 
 
 def describe_elements(found: Mapping[str, Elements]) -> dict[str, dict[str, object]]:

@@ -1,0 +1,1 @@
+"""Direct return: the node passes packets on, and backends answer their clients themselves."""

@@ -1,0 +1,194 @@
+"""One listener with direct return. A standby has the same rules as the holder, and its connections outlive a tenure."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, current_time, move_on_after, sleep
+from attrs import evolve, field, frozen
+
+from kubevip.errors import ProxyError
+from kubevip_proxy_nft._direct.flows import Wish
+from kubevip_proxy_nft._endings import POLL_SECONDS, read_backends
+from kubevip_proxy_nft._rules import direct as rules
+from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener
+from kubevip_proxy_nft._turns import order_by_client
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from kubevip import Backend, IPAddress, Listener, ListenerHealth
+    from kubevip_dataplane.pool import Traffic, WorkerPool
+    from kubevip_proxy_nft._direct.flows import Flows
+    from kubevip_proxy_nft._direct.probes import Probes
+    from kubevip_proxy_nft._direct.table import DirectTable
+    from kubevip_proxy_nft._endings import Described
+    from kubevip_proxy_nft._kernel.counters import Counted
+    from kubevip_proxy_nft._rules.balanced import Target
+    from kubevip_proxy_nft._rules.connections import End
+
+#: A node goes on writing the flows of an address that has left for so long, until the next holder has written them.
+LINGER_SECONDS = 10.0
+
+_order = lru_cache(maxsize=64)(order_by_client)  # it takes a millisecond, and many addresses share their backends
+
+
+@frozen
+class DirectReturn:
+    """What the listeners with direct return share."""
+
+    tables: Mapping[int, DirectTable]
+    flows: Flows
+    probes: Probes
+    backends: defaultdict[IPAddress, dict[object, set[bytes]]] = field(factory=lambda: defaultdict(dict))
+    """Those of each listener, by its address."""
+
+
+class DirectListener(KernelListener):
+    """A listener whose backends answer their clients themselves.
+
+    :param before: the backends that had connections in the previous version.
+    :raises ProxyError: when the listener has no address.
+    """
+
+    is_direct = True
+
+    def __init__(
+        self,
+        shared: DirectReturn,
+        pool: WorkerPool,
+        listener: Listener,
+        report: Callable[[ListenerHealth], None],
+        before: Sequence[Described],
+    ) -> None:
+        if listener.address is None:
+            raise ProxyError(f"load balancer {listener.name!r}: direct return needs virtual IPs in bindTo")
+        super().__init__(shared.tables[listener.address.version], pool, listener, report, is_bound=True)
+        self._shared, self._address = shared, listener.address
+        self._kept = read_backends(before)  # the backends whose connections go on
+        self._ends_at: dict[End, float] = {}  # of those among them that are not configured any more
+        self._dead: set[str] = set()
+        self._counts: Mapping[bytes, Counted] = {}
+        self._lingers_until = current_time() + LINGER_SECONDS  # an upgraded holder begins on standby
+        self._drains_until = -math.inf
+
+    def set_drain(self, seconds: float) -> None:
+        """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
+        self._drain_seconds, self._drains_until = seconds, current_time() + seconds
+
+    def enter(self) -> None:
+        """Begin the checks, and queue the rules for the kernel."""
+        self._shared.flows.owners[self.key] = self
+        self._shared.flows.hurry()
+        super().enter()
+
+    async def close(self) -> None:
+        """Note that the address leaves. The connections go on through its next holder."""
+        if self._is_listening:
+            self._is_listening, self._lingers_until = False, current_time() + LINGER_SECONDS
+
+    async def leave(self) -> None:
+        """End the checks, let the connections drain if the address stays, and remove the rules."""
+        flows, self._is_leaving = self._shared.flows, True
+        self._watch.leave()
+        self._shared.probes.follow(self._update, ())
+        self.set_drain(self._drain_seconds)
+        with CancelScope(shield=True):  # bounded by the drain
+            is_ending = self._is_listening and self._drain_seconds > 0
+            if is_ending and flows.owners.get(self.key) is self:
+                self._put(())
+                with move_on_after(SETTLE_SECONDS):
+                    await flows.settle()
+                while self._tally.connections and current_time() < self._drains_until:
+                    await sleep(POLL_SECONDS)
+            self._kept = {}
+            self._table.remove(self.key, self)
+            self._put_errors()
+            with move_on_after(SETTLE_SECONDS if self._is_listening else 0):
+                await flows.settle()
+        if flows.owners.get(self.key) is self:
+            del flows.owners[self.key]
+
+    def describe(self) -> list[Described]:
+        """Return the backends that may have connections, for the next version."""
+        return [(str(address), port, backend.host) for (address, port), backend in self._kept.items()]
+
+    def state_wish(self) -> Wish:
+        """Say which flows go on; see `FlowOwner`."""
+        now = current_time()
+        if any(at <= now for at in self._ends_at.values()):
+            self._update()
+        numbers = {rules.number_of(address) for address, _ in self._kept}
+        return Wish(numbers, self._is_listening, self._is_listening or now < self._lingers_until)
+
+    def count(self, counts: Mapping[bytes, Counted]) -> None:
+        """Record the kernel's counters, by the numbers of backends."""
+        self._counts = counts
+        super().count(counts)
+
+    def _find_unusable(self) -> dict[str, str]:
+        known = {end: it for end, it in self._known().items() if end[0].version == self._address.version}
+        probes = {str(it): (self._address.packed, port, address.packed) for (address, port), it in known.items()}
+        self._shared.probes.follow(self._update, probes.values())
+        is_tcp, port = self._listener.protocol == "tcp", self._listener.port
+        verdicts = {key: found for key, it in probes.items() if (found := self._shared.probes.judge(it, is_tcp=is_tcp))}
+        self._dead = {key for key, verdict in verdicts.items() if verdict.ends_connections}
+        others = {str(it): f"direct return keeps the port, {port}" for it in self._backends if it.port != port}
+        return {key: verdict.reason for key, verdict in verdicts.items()} | others
+
+    def _apply(self, targets: Sequence[Target]) -> None:
+        now, known, before = current_time(), self._known(), self._kept
+        closed = self._dead | self._down.keys() if self._closes_when_down else self._dead
+        usable = {end: it for end, it in known.items() if end[0].version == self._address.version}
+        self._kept = {end: it for end, it in usable.items() if str(it) not in closed and end[1] == self._listener.port}
+        drained_at = now + self._listener.drain_seconds
+        self._ends_at = {end: self._ends_at.get(end, drained_at) for end in before.keys() - known.keys()}
+        for end, at in tuple(self._ends_at.items()):
+            if at <= now and self._is_spared(end, before[end]):
+                at = self._ends_at[end] = now + LINGER_SECONDS
+            if at > now:
+                self._kept[end] = before[end]
+            else:
+                del self._ends_at[end]
+        self._put(targets)
+        if before.keys() - self._kept.keys():
+            self._shared.flows.hurry()
+
+    def _is_spared(self, end: End, backend: Backend) -> bool:
+        """Return whether a backend has only left the answer for its name, and still has connections."""
+        counted = self._counts.get(rules.number_of(end[0]))
+        is_used = not self._is_listening or (counted is not None and counted.connections > 0)
+        return is_used and self._listener.protocol == "tcp" and self._watch.is_still_named(backend)
+
+    def _put(self, targets: Sequence[Target]) -> None:
+        kept = {address for address, _ in self._kept}
+        balanced = evolve(self._balanced, targets=tuple(it for it in targets if it.address in kept))
+        elements = rules.elements_of(balanced, _order(balanced.targets), kept, is_leaving=self._is_leaving)
+        self._table.put(self.key, self, elements)
+        self._put_errors()
+
+    def _put_errors(self) -> None:
+        """Let the backends of all listeners at this address get its errors of ICMP."""
+        shared, packed = self._shared, self._address.packed
+        by_listener = shared.backends[self._address]
+        by_listener[self] = {address.packed for address, _ in self._kept}
+        if not self._kept:
+            del by_listener[self]
+        if backends := set[bytes]().union(*by_listener.values()):
+            self._table.put(packed, shared, rules.elements_for_errors(packed, backends))
+        else:
+            del shared.backends[self._address]
+            self._table.remove(packed, shared)
+
+    def _find_problem(self) -> tuple[str, bool]:
+        problem = self._table.problem.value
+        return problem or self._watch.problem, bool(problem) or (bool(self._dead) and not self._balanced.targets)
+
+    def _find_warning(self) -> str:
+        return self._shared.probes.problem or super()._find_warning()
+
+    def _traffic_of(self, end: End) -> Traffic:
+        return self._tally.of(rules.number_of(end[0]), has_bytes=False)

@@ -1,0 +1,162 @@
+"""Asks backends by the clients' path whether they have the virtual IP; a health check only reaches their own address.
+
+A probe is a SYN for the virtual IP that is sent to the backend as a next hop, and then a reset. The answer comes from
+the virtual IP, which the node's own stack would drop, so the table records it. A second probe goes to the backend's own
+address, and tells a missing virtual IP from a silent machine. A backend of UDP gets the same probes, and refuses them.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+import time
+from contextlib import closing
+from functools import partial
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import CapacityLimiter, Event, sleep
+from attrs import define
+
+from kubevip import in_background
+from kubevip_netfilter.devices import find_route
+from kubevip_netfilter.segments import RST, SYN, RawSender, segment
+from kubevip_netfilter.translation import words
+from kubevip_proxy_nft._rules.direct import ANSWER_SECONDS, PASSED_HOPS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping, Sequence
+
+    from kubevip_proxy_nft._direct.table import DirectTable
+
+log = logging.getLogger("kubevip.nft")
+
+#: A round of probes waits so long for the answers, and then rests for so long.
+WAIT_SECONDS, REST_SECONDS = 0.5, 0.6
+#: With more probes than these, they take turns. So many take about 1 % of a processor.
+PROBES_PER_ROUND = 200
+#: So many probes in a row have to go unanswered.
+FALL = 3
+#: Each probe of a round has a source port of its own, from this one on: below those that Linux gives to clients.
+_FIRST_PORT = 2000
+
+#: The destination of a probe, its port, and the backend that it is sent to.
+Probe = tuple[bytes, int, bytes]
+
+
+class Verdict(NamedTuple):
+    """Why a backend cannot serve an address, and whether its open connections are lost, too."""
+
+    reason: str
+    ends_connections: bool = True
+
+
+@define
+class _Result:
+    answer: str = ""  # the last one: "accepted", "refused", or "routed" for a backend that is no neighbour
+    silences: int = 0  # since then
+    asked_in: int = -1  # the number of the round
+
+
+class Probes:
+    """Sends the probes that listeners want, and keeps their results."""
+
+    def __init__(self, tables: Mapping[int, DirectTable]) -> None:
+        self._tables = tables
+        self._wanted: dict[Callable[[], None], Collection[Probe]] = {}
+        self._results: dict[Probe, _Result] = {}
+        self._has_wishes = Event()
+        self.problem = ""
+        """Why no probe can be sent."""
+
+    def follow(self, changed: Callable[[], None], probes: Collection[Probe]) -> None:
+        """Send `probes` from now on, and call `changed` when `judge` may have another answer for one of them."""
+        self._wanted[changed] = {*probes, *((backend, port, backend) for _, port, backend in probes)}
+        if not probes:
+            del self._wanted[changed]
+        self._has_wishes.set()
+
+    def judge(self, probe: Probe, *, is_tcp: bool) -> Verdict | None:
+        """Return the fault of a backend; None while none is known."""
+        address, port, backend = probe
+        path, own = (self._results.get(it) or _Result() for it in (probe, (backend, port, backend)))
+        is_there = bool(own.answer) and not own.silences
+        if path.answer == "routed":
+            return Verdict("it is behind a router, and direct return needs it on a segment of this node")
+        if path.silences >= FALL and is_there:
+            return Verdict(f"it does not answer for {ip_address(address)}: put that on its lo, as `kubevip plan` shows")
+        if path.silences >= FALL and path.answer:
+            return Verdict("it does not answer any more")
+        if is_tcp and is_there and (path.answer, own.answer) == ("refused", "accepted"):
+            return Verdict(f"its server does not listen on {ip_address(address)}", ends_connections=False)
+        return None
+
+    async def run(self) -> None:
+        """Probe until cancelled."""
+        limiter, number = CapacityLimiter(1), 0
+        while True:
+            if not self._wanted:
+                self._results, self._has_wishes = {}, Event()
+                await self._has_wishes.wait()
+            await sleep(REST_SECONDS)
+            number, results = number + 1, self._results
+            self._results = results = {
+                it: results.get(it) or _Result() for ours in self._wanted.values() for it in ours
+            }
+            due = sorted(results, key=lambda it: (not 0 < results[it].silences < FALL, results[it].asked_in))
+            due, began, before = due[:PROBES_PER_ROUND], time.monotonic(), self.problem
+            try:
+                answers = await in_background(partial(self._send, due), limiter)
+                await sleep(WAIT_SECONDS)
+                answers |= await in_background(partial(self._read, due), limiter)
+                self.problem = ""
+            except PermissionError:
+                answers, self.problem = {}, "backends are not probed, and flows not copied: kubevip lacks CAP_NET_RAW"
+            except OSError as error:  # while a table is made anew
+                log.debug("backends cannot be probed: %s", error)
+                continue
+            is_in_time = time.monotonic() - began < ANSWER_SECONDS and not self.problem  # or answers have expired
+            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, is_in_time=is_in_time)}
+            for notify, probes in tuple(self._wanted.items()):
+                if before != self.problem or not changed.isdisjoint(probes):
+                    notify()
+
+    def _send(self, probes: Sequence[Probe]) -> dict[Probe, str]:
+        """Send the probes; return the answers of those that need not be sent."""
+        routes = {backend: find_route(backend) for backend in {backend for _, _, backend in probes}}
+        answers: dict[Probe, str] = {}
+        with closing(RawSender()) as sender:
+            for own_port, probe in enumerate(probes, _FIRST_PORT):
+                address, port, backend = probe
+                if (route := routes[backend]) is None:
+                    continue
+                if route.is_local or route.has_gateway:
+                    answers[probe] = "accepted" if route.is_local else "routed"
+                    continue
+                ends = route.source + address + struct.pack("!HH", own_port, port)
+                sequence = self._table_for(address).probe_sequence
+                sender.send(segment(ends, SYN, sequence, PASSED_HOPS), backend)
+                sender.send(segment(ends, RST, sequence + 1, PASSED_HOPS), backend)
+        return answers
+
+    def _read(self, probes: Sequence[Probe]) -> dict[Probe, str]:
+        keys = {
+            words(probe[0], struct.pack("!H", probe[1]), struct.pack("!H", own_port)): probe
+            for own_port, probe in enumerate(probes, _FIRST_PORT)
+        }
+        tables = {self._table_for(address) for address, _, _ in probes}
+        found = ((key, name) for it in tables for name in ("refused", "accepted") for key in it.read_answers(name))
+        return {keys[key]: name for key, name in found if key in keys}
+
+    def _table_for(self, address: bytes) -> DirectTable:
+        return self._tables[4 if len(address) == 4 else 6]
+
+
+def _record(result: _Result, answer: str, number: int, *, is_in_time: bool) -> bool:
+    """Record the answer to a probe, "" for none; return whether the result has changed."""
+    before, result.asked_in = (result.answer, result.silences), number
+    if answer:
+        result.answer, result.silences = answer, 0
+    elif is_in_time:
+        result.silences = min(result.silences + 1, FALL)
+    return before != (result.answer, result.silences)

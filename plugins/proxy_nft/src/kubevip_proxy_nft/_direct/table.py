@@ -1,0 +1,83 @@
+"""The table for direct return in one version of IP. It is in the kernel from its first listener on."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING
+
+from kubevip_netfilter import translation as to
+from kubevip_netfilter.nftables import keys_of
+from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.segments import RawSender, packet
+from kubevip_proxy_nft._kernel.kept_table import KeptTable
+from kubevip_proxy_nft._rules import direct as rules
+from kubevip_proxy_nft._rules.balanced import TRANSPORTS
+from kubevip_proxy_nft._rules.table import TransactionDraft
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from kubevip_netfilter.nftables import Change
+
+_LOOPBACK = {4: socket.inet_aton("127.0.0.1"), 6: bytes(15) + b"\1"}
+
+
+class DirectTable(KeptTable):
+    """The rules of `kubevip_proxy_nft._rules.direct`. The methods that read or change flows block: use a thread.
+
+    :raises OSError: where there is no nf_tables; from those methods also while the table is made anew.
+    """
+
+    def __init__(self, name: str, version: int) -> None:
+        super().__init__(name, to.FAMILIES[version].protocol)
+        self.version, self._rules = version, rules.DirectRules(version)
+
+    @property
+    def probe_sequence(self) -> int:
+        """The sequence number of the probes whose answers the table records."""
+        return rules.probe_sequence(self._secret)
+
+    def read_flows(self) -> set[bytes]:
+        """Return the open flows; see `kubevip_proxy_nft._rules.direct.read_flows`."""
+        return {
+            flow
+            for name, transport in TRANSPORTS.items()
+            for elements in self._read(f"flows_{name}")
+            for flow in rules.read_flows(elements, transport, self.version)
+        }
+
+    def change_flows(self, flows: Iterable[bytes], *, is_added: bool) -> None:
+        """Add or delete flows, by orders. A flow that is there keeps its backend."""
+        with closing(RawSender(self._secret[:4])) as sender:
+            for flow in flows:
+                ends, datagram = rules.order(flow, self._secret, is_added=is_added)
+                sender.send(packet(ends, socket.IPPROTO_UDP, datagram), _LOOPBACK[self.version])
+
+    def read_counts(self) -> Iterator[tuple[bytes, int]]:
+        """Yield the key of a listener with the number of a backend, and how many flows they have begun."""
+        return ((key, packets) for it in self._read("connections") for key, packets, _ in to.counts_of(it))
+
+    def read_answers(self, name: str) -> set[bytes]:
+        """Return the keys of the set `accepted` or `refused`."""
+        return {key for elements in self._read(name) for key in keys_of(elements)}
+
+    def _read(self, name: str) -> list[bytes]:
+        with NftablesSocket() as netlink:
+            return netlink.elements(self._family, self.name, name)
+
+    def _draft(self) -> TransactionDraft:
+        return TransactionDraft(self.name, self._chains, self._family, self._rules.rules_of)
+
+    def _install(self, changes: list[Change]) -> None:
+        self._netlink.install([self._family], [*self._rules.install(self.name, self._secret), *changes])
+        self._is_installed = True
+        with suppress(OSError):  # the first packet that reaches the chain `original`; see `nftables_writer`
+            self.change_flows([bytes(13 + 2 * to.FAMILIES[self.version].size)], is_added=False)
+
+    def _explain(self, error: OSError) -> str:
+        if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP):
+            return super()._explain(error)
+        modules = f"nft_dup_ipv{self.version}, nft_fib_ipv{self.version} and nft_reject_ipv{self.version}"
+        return f"the kernel cannot return directly ({error.strerror}): it needs Linux 5.12 with nft_hash, {modules}"

@@ -1,0 +1,51 @@
+"""Makes both ends of a connection notice that this node has ended it."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, CapacityLimiter, create_task_group, sleep
+
+from kubevip import in_background
+from kubevip_netfilter.segments import FOR_SERVERS, REPEAT_SECONDS, tickle
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+
+    #: Tickles the connections of clients and those of backends.
+    Tell = Callable[[Sequence[bytes], Sequence[bytes]], Awaitable[None]]
+
+
+@asynccontextmanager
+async def open_tickles() -> AsyncGenerator[Tell]:
+    """Yield a function that tickles connections, and repeats that later. Leaving waits for each first repeat.
+
+    The first tickle may come before the next holder has the address, and then the client's answer is lost.
+    """
+    limiter = CapacityLimiter(1)
+
+    async def send(work: Callable[[], None]) -> None:
+        with suppress(OSError):  # without CAP_NET_RAW each end learns of it with its next packet
+            await in_background(work, limiter)
+
+    async def repeat(work: Callable[[], None]) -> None:
+        for number, pause in enumerate(REPEAT_SECONDS):
+            with CancelScope(shield=number == 0):
+                await sleep(pause)
+                await send(work)
+
+    async def tell(clients: Sequence[bytes], backends: Sequence[bytes]) -> None:
+        def work() -> None:
+            tickle(clients)
+            tickle(backends, FOR_SERVERS)
+
+        if clients:
+            await send(work)
+            tg.start_soon(repeat, work)
+
+    async with create_task_group() as tg:
+        try:
+            yield tell
+        finally:
+            tg.cancel_scope.cancel()

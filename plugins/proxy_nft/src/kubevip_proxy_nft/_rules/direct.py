@@ -1,0 +1,292 @@
+"""The tables for direct return, of the families ip and ip6: only these have `dup`, which sends a packet to a neighbour.
+
+    map listeners    transport, address and port of a listener -> the chain that handles its packets
+    map backends     the same, and a turn -> the number of a backend; all nodes fill it alike
+    map addresses    the same, and a number -> the address of each backend whose connections go on
+    set connections  the same: counts new connections
+    set sources_tcp  address, port, and ranges of clients: the only clients that are let in, if any
+    map flows_tcp    address and port of a listener and of a client -> the number of their backend
+    map closed       the same, for a minute after the client's FIN or RST
+    map errors       an address -> the chain that copies an error of ICMP to all backends of the address
+    map everybody    the same, and a count from 0 -> the address of a backend
+    sets accepted, refused    the answers to probes
+
+A packet goes to the backend of its flow. Without a flow, as on a node that has just got the address, a hash of the
+client chooses the turn, and every node comes to the same backend. So flows matter only after the backends have changed.
+A full map loses no more than that.
+
+The rules come after the fence and before connection tracking. They act wherever the address is on the machine. A node
+that is a backend itself tells a packet that another node passed on by its TTL, so no packet is passed on twice.
+
+nft(8) has to list and load every rule, and cannot use the result of a map in a key. So the number of the backend goes
+through the packet's mark, which is cleared before the packet leaves.
+"""
+
+from __future__ import annotations
+
+import struct
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import nftables_sets as sets
+from kubevip_netfilter import translation as to
+from kubevip_netfilter.netlink import attribute
+from kubevip_netfilter.nftables import INET, Change
+from kubevip_netfilter.nftables_orders import is_order, load_word
+from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
+from kubevip_proxy_nft._rules.balanced import TRANSPORT_NAMES, TRANSPORTS
+from kubevip_proxy_nft._rules.chains import SEED
+from kubevip_proxy_nft._rules.table import key_of, sources_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from ipaddress import IPv4Address, IPv6Address
+
+    from kubevip_proxy_nft._rules.balanced import Balanced
+    from kubevip_proxy_nft._rules.table import Elements
+
+#: After the fence and the reassembly of fragments (-400), before the table raw and connection tracking.
+PRIORITY = -350
+TURNS = 256
+#: The size of each map of flows. Programs that list the ruleset need a second for so many.
+MOST_FLOWS = 65_536
+#: Packets are passed on with this TTL. Hosts begin with 64, 128 or 255, so no client's packet comes with one near it.
+PASSED_HOPS, _LEAST_PASSED_HOPS = 190, 160
+#: How long a flow outlives its last packet, by transport; its first packet; and the client's FIN or RST.
+_FLOW_MS, _FIRST_MS, _CLOSED_MS = {"tcp": 3_600_000, "udp": 120_000}, 5_000, 60_000
+ANSWER_SECONDS = 1.0
+
+_FIN, _SYN, _RST, _ACK = 0x01, 0x02, 0x04, 0x10
+_PREROUTING, _OUTPUT = 0, 3
+_PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
+_HOPS_AT = {4: 8, 6: 7}
+#: ICMP and its type "destination unreachable"; ICMPv6 and that type, and "packet too big".
+_ERRORS = {4: (b"\x01", b"\x03", b"\x03"), 6: (b"\x3a", b"\x01", b"\x02")}
+_ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+_PASS = nft.verdict(nft.JUMP, "pass")
+_LAST = 15  # the last word of the registers, which no key reaches
+
+
+def number_of(backend: IPv4Address | IPv6Address) -> bytes:
+    """Return the number by which all nodes know a backend."""
+    return backend.packed if backend.version == 4 else blake2b(backend.packed, digest_size=4).digest()
+
+
+def probe_sequence(secret: bytes) -> int:
+    """Return the sequence number of the probes whose answers the table with this secret records."""
+    return int.from_bytes(blake2b(secret, digest_size=3).digest(), "big") << 8
+
+
+def elements_of(
+    balanced: Balanced, turns: Sequence[int], kept: Collection[IPv4Address | IPv6Address], *, is_leaving: bool
+) -> dict[str, Elements]:
+    """Return the elements of each set that a listener needs.
+
+    :param turns: says which of its targets each turn has.
+    :param kept: the backends whose connections go on, its targets among them.
+    """
+    key, transport = key_of(balanced), TRANSPORT_NAMES[balanced.transport]
+    draws = "leaving" if is_leaving else "waiting" if balanced.is_waiting else balanced.draws
+    numbers = [number_of(target.address) for target in balanced.targets]
+    addresses = {key + number_of(it): it.packed for it in kept}
+    return {
+        "listeners": {key: f"direct_{transport}_{draws}_{'some' if balanced.sources else 'all'}"},
+        "backends": {key + struct.pack("=I", turn): numbers[index] for turn, index in enumerate(turns)},
+        "addresses": addresses,
+        "connections": dict.fromkeys(addresses),
+        f"sources_{transport}": sources_of(balanced, balanced.versions[0]),
+    }
+
+
+def elements_for_errors(address: bytes, backends: Collection[bytes]) -> dict[str, Elements]:
+    """Return the elements by which `backends` get the errors of ICMP for an address.
+
+    Only the quoted packet names the connection, and nft(8) cannot load a rule that looks it up. So all get a copy.
+    """
+    return {
+        "errors": {address: f"errors_{1 << (len(backends) - 1).bit_length()}"},
+        "everybody": {address + struct.pack("=I", count): it for count, it in enumerate(sorted(backends))},
+    }
+
+
+def order(flow: bytes, secret: bytes, *, is_added: bool) -> tuple[bytes, bytes]:
+    """Return the ends and the UDP datagram of the order that adds or deletes a flow, as `read_flows` yields it.
+
+    The order has the addresses and ports of the flow in its headers: only there do they have the types of a key.
+    """
+    own, own_port, client, port = split_flow(flow)
+    header = port + own_port + struct.pack("!HH", 24, 0)
+    return client + own + port + own_port, header + secret[4:] + bytes((0, 0, flow[0], is_added)) + flow[-4:]
+
+
+def split_flow(flow: bytes) -> tuple[bytes, bytes, bytes, bytes]:
+    """Return address and port of a flow's listener, and those of its client."""
+    middle = len(flow) // 2 - 1
+    return flow[1 : middle - 4], flow[middle - 4 : middle - 2], flow[middle:-8], flow[-8:-6]
+
+
+def listener_of(flow: bytes) -> bytes:
+    """Return the key of a flow's listener."""
+    return b"%c\0\0\0%b" % (flow[0], flow[1 : len(flow) // 2 - 1])
+
+
+def read_flows(elements: bytes, transport: int, version: int) -> Iterator[bytes]:
+    """Yield each listed element of a map of flows: a byte for the transport, the key, and the backend's number."""
+    at, end = 0, 12 + 2 * (to.FAMILIES[version].size + 4)
+    while at < len(elements):
+        yield b"%c%b%b" % (transport, elements[at + 12 : at + end], elements[at + end + 8 : at + end + 12])
+        at += struct.unpack_from("=H", elements, at)[0]
+
+
+class DirectRules:
+    """The sets and chains of the table for one version of IP."""
+
+    def __init__(self, version: int) -> None:
+        self._version, self._family = version, to.FAMILIES[version]
+        self._listener_words = 2 + self._family.words
+        self._listener = to.load_meta(0, nft.META_L4PROTO) + self._load_end(1, is_client=False)
+        self._flow = self._load_end(0, is_client=False) + self._load_end(1 + self._family.words, is_client=True)
+        self._backend = self._listener + to.load_meta(self._listener_words, nft.META_MARK)
+
+    def install(self, table: str, secret: bytes) -> list[Change]:
+        """Fill a new table with its sets and chains, without listeners. It takes the orders that have `secret`."""
+        protocol = self._family.protocol
+        changes = [sets.add_set(protocol, table, *it) for it in self._sets()]
+        takes = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
+        for name, rules, hooked in (
+            ("pass", [self._backend + self._dup("addresses") + _DROP], b""),
+            ("close", [self._change(sets.UPDATE, "closed"), self._change(sets.DELETE, "flows_tcp"), _PASS], b""),
+            ("orders", self._rules_for_orders(), b""),
+            ("take_orders", [takes], nft.hook("filter", _OUTPUT, PRIORITY)),
+            ("prerouting", self._rules_of_arrivals(secret), nft.hook("filter", _PREROUTING, PRIORITY)),
+        ):
+            changes += nft.add_chain(protocol, table, name, rules, hooked)
+        return changes
+
+    def rules_of(self, chain: str) -> list[bytes]:
+        """Return the rules of a chain that an element names."""
+        kind, *parts = chain.split("_")
+        rules = [to.is_for_others() + _ACCEPT, ACCEPT_IN_A_COPY]
+        if kind == "errors":
+            address = to.load_payload(0, nft.NETWORK, self._family.destination, self._family.size)
+            key = address + to.load_meta(self._family.words, nft.META_MARK)
+            copies = (to.put_mark(count) + key + self._dup("everybody") for count in range(int(parts[0])))
+            return [*rules, *self._pass_once(), *copies, to.put_mark(0)]
+        transport, draws, clients = parts
+        refuse = _is(transport) + to.reject(is_tcp=transport == "tcp", version=self._version)
+        if clients == "some":
+            client = to.load_payload(1 + self._family.words, nft.NETWORK, self._family.source, self._family.size)
+            rules.append(self._load_end(0, is_client=False) + client + to.is_not_in(f"sources_{transport}") + refuse)
+        rules += [*self._pass_once(), *self._follow_flow(transport)]
+        if draws == "leaving":  # a successor may want new clients
+            return rules
+        return [*rules, _DROP] if draws == "waiting" else [*rules, *self._choose(transport, draws), refuse]
+
+    def _rules_of_arrivals(self, secret: bytes) -> Iterator[bytes]:
+        family = self._family
+        yield nft.meta_is(nft.META_IIF, struct.pack("=I", 1)) + _ACCEPT  # lo; so arrives a packet for this very node
+        yield self._listener + to.goes_by("listeners")
+        icmp, first, last = _ERRORS[self._version]
+        is_error = nft.meta_is(nft.META_L4PROTO, icmp) + nft.load(nft.TRANSPORT, 0, 1) + nft.is_between(first, last)
+        yield is_error + nft.load(nft.NETWORK, family.destination, family.size) + nft.goes_by("errors")
+        answers = nft.load(nft.TRANSPORT, 8, 4) + nft.equals(struct.pack("!I", probe_sequence(secret) + 1))
+        key = self._load_end(0, is_client=True) + to.load_payload(1 + family.words, nft.TRANSPORT, 2, 2)
+        for name, flag in (("accepted", _SYN), ("refused", _RST)):
+            yield _has_flags(flag, flag) + answers + key + to.change_set(sets.UPDATE, name) + _DROP
+
+    def _pass_once(self) -> list[bytes]:
+        """Return the rules that leave a packet to this machine if a node has passed it on, and mark any other so."""
+        at, hops = _HOPS_AT[self._version], bytes((PASSED_HOPS,))
+        was_passed = nft.load(nft.NETWORK, at, 1) + nft.is_between(bytes((_LEAST_PASSED_HOPS,)), hops)
+        return [was_passed + _ACCEPT, to.put_hops(self._version, hops)]
+
+    def _follow_flow(self, transport: str) -> Iterator[bytes]:
+        """Yield the rules that pass a packet to the backend of its flow, unless there is none or it is gone."""
+        flows = f"flows_{transport}"
+        if transport == "tcp":  # a SYN begins another connection from the same port
+            yield _has_flags(_SYN, _SYN) + self._change(sets.DELETE, flows) + self._change(sets.DELETE, "closed")
+            ends = _has_flags(_FIN | _RST, None)
+            yield ends + self._flow + to.mark_by(flows) + nft.verdict(nft.JUMP, "close")
+        for name in (flows, "closed") if transport == "tcp" else (flows,):
+            yield self._flow + to.mark_by(name) + self._change(sets.UPDATE, name) + _PASS
+
+    def _choose(self, transport: str, draws: str) -> Iterator[bytes]:
+        """Yield the rules that choose a backend by the client, and begin a flow."""
+        family, word, flows = self._family, self._listener_words, f"flows_{transport}"
+        client = self._load_end(word + 1, is_client=True)
+        length = family.size + 4
+        if draws == "source":
+            client, length = to.load_payload(word + 1, nft.NETWORK, family.source, family.size), family.size
+        turn = client + to.digest(word, word + 1, length, TURNS, SEED)
+        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it.
+        begins = self._change(sets.UPDATE, flows) + self._change(sets.UPDATE, flows, _FIRST_MS)
+        yield self._change(sets.DELETE, flows) + to.put_mark(0)
+        yield self._listener + turn + to.mark_by("backends") + self._backend + to.is_in("connections") + begins
+        yield _PASS
+
+    def _rules_for_orders(self) -> Iterator[bytes]:
+        yield ACCEPT_IN_A_COPY
+        for name, number in TRANSPORTS.items():
+            for is_added in (False, True):
+                rule = load_word(INET, 0) + nft.equals(bytes((0, 0, number, is_added)))
+                rule += load_word(INET, 1) + nft.expression("meta", nft.number(2, nft.META_MARK), nft.number(3, 1))
+                yield rule + self._change(sets.UPDATE if is_added else sets.DELETE, f"flows_{name}")
+        yield _DROP
+
+    def _load_end(self, word: int, *, is_client: bool) -> bytes:
+        family = self._family
+        address = to.load_payload(word, nft.NETWORK, family.source if is_client else family.destination, family.size)
+        return address + to.load_payload(word + family.words, nft.TRANSPORT, 0 if is_client else 2, 2)
+
+    def _change(self, operation: int, name: str, milliseconds: int = 0) -> bytes:
+        """Change the element of the packet's flow in a map; a new one gets the mark as its value."""
+        return self._flow + to.load_meta(_LAST, nft.META_MARK) + to.change_set(operation, name, milliseconds, _LAST)
+
+    def _dup(self, name: str) -> bytes:
+        """Send a copy without a mark to the address that a map has for the loaded key; end the rule without one."""
+        return to.look_up(name, 0) + to.put_mark(0) + to.duplicate(0)
+
+    def _sets(self) -> Iterator[tuple[str, int, int, int, bytes]]:
+        """Yield name, type and length of the keys, flags and further attributes of each set."""
+        address, port, mark = (self._family.kind, self._family.size), (_PORT, 2), (nft.TYPE_MARK, 4)
+        listener, chain = [(_PROTOCOL, 1), address, port], (nft.TYPE_VERDICT, 0)
+        turn = [sets.OF_TRANSPORT, sets.OF_ADDRESS[self._version], sets.OF_PORT, sets.OF_NUMBER]
+        yield _set("listeners", listener, chain)
+        yield _set("backends", [*listener, (_NUMBER, 4)], mark, more=sets.typeof(turn, [sets.OF_MARK]))
+        yield _set("addresses", [*listener, mark], address)
+        yield _set("connections", [*listener, mark], more=to.counts())
+        yield _set("errors", [address], chain)
+        yield _set("everybody", [address, mark], address)
+        for name, milliseconds in (*((f"flows_{it}", ms) for it, ms in _FLOW_MS.items()), ("closed", _CLOSED_MS)):
+            more = sets.lasting(milliseconds) + sets.holding(MOST_FLOWS)
+            yield _set(name, [address, port, address, port], mark, sets.DYNAMIC, more)
+        for name in ("accepted", "refused"):
+            more = sets.lasting(int(ANSWER_SECONDS * 1000)) + sets.holding(MOST_FLOWS)
+            yield _set(name, [address, port, port], None, sets.DYNAMIC, more)
+        for transport in TRANSPORTS:
+            fields = [address, port, address]
+            more = to.fields_of(size for _, size in fields)
+            yield _set(f"sources_{transport}", fields, None, nft.SET_INTERVAL | nft.SET_FIELDS, more)
+
+
+def _set(
+    name: str, keys: Iterable[tuple[int, int]], value: tuple[int, int] | None = None, flags: int = 0, more: bytes = b""
+) -> tuple[str, int, int, int, bytes]:
+    kinds, sizes = zip(*keys, strict=True)
+    if value is not None:
+        flags, more = flags | nft.SET_MAP, nft.number(6, value[0]) + nft.number(7, value[1]) + more
+    return name, to.type_of(kinds), sum(size + -size % 4 for size in sizes), flags, more
+
+
+def _is(transport: str) -> bytes:
+    return nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS[transport],)))
+
+
+def _has_flags(mask: int, value: int | None) -> bytes:
+    """End the rule unless the flags of TCP in `mask` are `value`; None: unless any of them is set."""
+    masks = nft.nested(4, attribute(1, bytes((mask,)))), nft.nested(5, attribute(1, b"\0"))
+    masked = nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, 1), *masks)
+    compared = nft.nested(3, attribute(1, bytes((value or 0,))))
+    is_so = nft.expression("cmp", nft.number(1, 1), nft.number(2, value is None), compared)
+    return _is("tcp") + nft.load(nft.TRANSPORT, 13, 1) + masked + is_so
