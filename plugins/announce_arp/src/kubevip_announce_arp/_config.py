@@ -49,6 +49,9 @@ class AddressConfig:
     its group has announced is claimed without this."""
     probe_interval: Duration = field(default=Duration(0.2))
     """How long to wait for an answer to each probe. RFC 5227 1.1 waits 1-2 s, on networks of any size."""
+    tell_clients: bool = True
+    """Whether a holder sends its list of open connections to the nodes that could follow it, and a new holder tells
+    those clients that their connections are gone."""
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.

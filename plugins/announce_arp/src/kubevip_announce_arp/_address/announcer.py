@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Lock, create_task_group, current_time, sleep
 from attrs import define
 
-from kubevip import Backoff, Handover, Health, Level
+from kubevip import Backoff, Handover, Health, Level, Notes
 from kubevip.errors import AddressInUse, AnnounceError
+from kubevip_announce_arp._address.clients import ClientList
 from kubevip_announce_arp._address.local_conflicts import LocalConflicts
+from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.order import AddressOrder
-from kubevip_announce_arp._address.parked import ParkedAddresses
+from kubevip_announce_arp._address.parked import IPVS_DEVICE, ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
@@ -71,6 +73,8 @@ class AddressAnnouncer:
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
     :param find_instances: as in `LocalConflicts`.
     :param silenced: addresses that a process before this one fenced, and that are still parked on this machine.
+    :param left: addresses that a process before this one had.
+    :param tells_clients: whether to list connections for the next holder, and to tickle those of the last one.
     """
 
     def __init__(
@@ -85,6 +89,8 @@ class AddressAnnouncer:
         conflict_probe: ConflictProbe | None,
         find_instances: Callable[[Collection[IPAddress]], OtherInstances],
         silenced: Collection[IPAddress] = (),
+        left: Collection[IPAddress] = (),
+        tells_clients: bool = True,
     ) -> None:
         self._devices, self._kernel, self._owned_addresses = devices, kernel, OwnedAddresses(host, table)
         self._reconciler = AddressReconciler(
@@ -102,12 +108,20 @@ class AddressAnnouncer:
         self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
         self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
+        self.lost = LostAddresses(devices, self.owns, left)
+        self._clients = ClientList(
+            host.notes if tells_clients else Notes(),
+            self._reconciler.list_held,
+            lambda: devices.device_named(IPVS_DEVICE) is not None,
+        )
+        self._is_stopping = False
 
     def status(self) -> Mapping[str, object]:
-        """Return the state of the fence, and the addresses for which this node hears no holder."""
+        """Return the state of the fence, the addresses without a heard holder, and the size of others' lists."""
         unheard = self._conflict_probe.unheard() if self._conflict_probe is not None else ()
         now = self._reconciler.fence
-        return {"fence": str(now), "unfenced": now.problem, "late_renewals": now.late_renewals, "unheard": unheard}
+        fence = {"fence": str(now), "unfenced": now.problem, "late_renewals": now.late_renewals}
+        return {**fence, "unheard": unheard, "listed_connections": self._clients.count_heard()}
 
     @property
     def soonest_takeover_seconds(self) -> float:
@@ -124,10 +138,15 @@ class AddressAnnouncer:
                 tg.start_soon(self._owned_addresses.run)
                 tg.start_soon(self._standby.run)
                 tg.start_soon(self._order.run)
+                tg.start_soon(self._clients.run)
                 await self._reconciler.run()
         finally:
             for stop in stop_listening:
                 stop()
+
+    async def relieve(self) -> None:
+        """Note that this node stops, so its addresses leave for good; see `kubevip.abc.SupportsRelief`."""
+        self._is_stopping = True
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Return the addresses of a group that another member answers for; see `kubevip.abc.SupportsRequests`."""
@@ -213,10 +232,12 @@ class AddressAnnouncer:
             if self._conflict_probe is not None:
                 self._conflict_probe.record_announcement(vip.address)
             self._reconciler.enter(held, report)
+            self._note_raised(held)
             was_entered = True
             yield
         finally:
             with CancelScope(shield=True):  # bounded: by a second, without a fence by the address's lifetime
+                await self.lost.end_leaving()
                 await self._reconciler.withdraw(held)
             if held.problem:  # it is fenced, and its lifetime runs out
                 _logger.error("not withdrawn vip=%s address=%s: %s", vip.name, vip.address, held.problem)
@@ -267,7 +288,13 @@ class AddressAnnouncer:
         for held in batch:
             if held.problem:
                 self._reconciler.abandon(held.vip)
+            else:
+                self._note_raised(held)
         return [held.vip.name for held in batch if not held.problem]
+
+    def _note_raised(self, held: Held) -> None:
+        self.lost.leaving.discard(held.vip.address)
+        self._clients.note_raised(held.vip.address, held.tenure)
 
     async def _raise_alone(self, held: Held) -> None:
         """Raise a batch of one address; again, for a while, when it came too late and this node leads on.
@@ -307,6 +334,9 @@ class AddressAnnouncer:
         The addresses stay until `announce` is left for each, so that connections to them can still be reset. Without a
         fence they are taken off now.
         """
+        given = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}  # any other may come back
+        if given:
+            self.lost.leaving.update(it for it, tenure in self._reconciler.list_held().items() if tenure in given)
         return await self._reconciler.silence(tenures)
 
     async def _ask_network(

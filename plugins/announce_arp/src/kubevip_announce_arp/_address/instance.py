@@ -92,8 +92,10 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                         conflict_probe=conflict_probe,
                         find_instances=partial(other_instances, table_name(host.instance)),
                         silenced=parked,
+                        left=[ip_address(entry.address) for entry in left - kept],
+                        tells_clients=config.tell_clients,
                     )
-                    lost = LostAddresses(devices, announcer.owns, [ip_address(entry.address) for entry in left - kept])
+                    lost = announcer.lost
                     tg.start_soon(lost.run)
                     tg.start_soon(_answer_callers, lock)
                     tg.start_soon(devices.run)

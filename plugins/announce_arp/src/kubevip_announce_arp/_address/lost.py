@@ -1,8 +1,8 @@
-"""Ends the remaining connections of addresses that have moved to another machine.
+"""Ends the connections of addresses that move to another machine, so that neither end waits for ever.
 
-A program on this machine that spoke to such an address would wait for an answer until it times out, often for 20 s: its
-connection has both ends here, where the address no longer is. Other machines hear from the new holder that their
-connection is gone.
+In a planned move the kernel resets them while the address is still on its device. Any other address may come back, and
+keeps its connections for a moment. No reset can leave after that, so the clients get a tickle, and the next holder
+resets them (`kubevip_netfilter.segments`). Programs on this machine get an error in both cases.
 """
 
 from __future__ import annotations
@@ -10,11 +10,16 @@ from __future__ import annotations
 import errno
 import logging
 import math
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, Event, current_time, move_on_at, to_thread
+from anyio import CancelScope, CapacityLimiter, Event, Lock, current_time, move_on_at
 
+from kubevip import Notes, in_background
 from kubevip_netfilter.devices import AddressEvent
+from kubevip_netfilter.open_connections import list_connections
+from kubevip_netfilter.segments import tickle
 from kubevip_netfilter.sock_diag import end_connections
 
 if TYPE_CHECKING:
@@ -45,7 +50,9 @@ class LostAddresses:
         self._devices, self._is_ours = devices, is_ours
         self._up: set[IPAddress] = set()
         self._lost = dict.fromkeys(left, current_time() + GRACE_SECONDS)
-        self._changed, self._limiter = Event(), CapacityLimiter(1)
+        self.leaving: set[IPAddress] = set()
+        """The addresses that are silent, still on their devices, and given to another node."""
+        self._changed, self._limiter, self._ending = Event(), CapacityLimiter(1), Lock(fast_acquire=True)
         self._is_able = True
 
     async def run(self) -> None:
@@ -64,15 +71,19 @@ class LostAddresses:
         finally:
             stop_listening()
 
-    async def end_all(self) -> None:
-        """End the connections of all addresses that this instance had: it has taken them off. Bounded.
+    async def end_leaving(self) -> None:
+        """End the connections of all addresses that are `leaving`. Call it before any of them is taken off. Bounded."""
+        async with self._ending:
+            leaving, self.leaving = self.leaving, set()
+            await self._end(self._without_others(leaving))
 
-        The machine may have one of them by now that a human or another program gave it: that one keeps its connections.
-        """
-        had = self._up | self._lost.keys()
-        lost = {address for address in had if all(map(self._is_ours, self._devices.where(address)))}
-        with CancelScope(shield=True):
-            await self._end(lost)
+    async def end_all(self) -> None:
+        """End the connections of all addresses that this instance had: it has taken them off. Bounded."""
+        await self._end(self._without_others(self._up | self._lost.keys()))
+
+    def _without_others(self, addresses: set[IPAddress]) -> set[IPAddress]:
+        """Leave out the addresses that a human or another program gave this machine: they keep their connections."""
+        return {address for address in addresses if all(map(self._is_ours, self._devices.where(address)))}
 
     def _on_event(self, event: AddressEvent | Device | None) -> None:
         if event is None:  # some events are missing
@@ -89,10 +100,12 @@ class LostAddresses:
         self._changed.set()
 
     async def _end(self, addresses: set[IPAddress]) -> None:
-        if not addresses or not self._is_able:
+        if not addresses:
             return
+        ended = 0
         try:
-            ended = await to_thread.run_sync(end_connections, addresses, limiter=self._limiter)
+            with CancelScope(shield=True):  # bounded by the number of connections
+                ended = await in_background(partial(_tell_and_end, addresses, can_end=self._is_able), self._limiter)
         except OSError as error:
             self._is_able = error.errno not in _UNABLE
             _logger.warning(
@@ -105,3 +118,13 @@ class LostAddresses:
         if ended:
             shown = " ".join(map(str, sorted(addresses, key=str)[:3])) + (" ..." if len(addresses) > 3 else "")
             _logger.info("ended %d connections on this machine: their address has left it, %s", ended, shown)
+
+
+def _tell_and_end(addresses: Collection[IPAddress], *, can_end: bool) -> int:
+    """Tickle the clients of addresses, those of kube-proxy among them, and end the sockets; return how many ended."""
+    connections = list_connections({address.packed for address in addresses}, Notes.MOST_RECORDS)
+    try:
+        return end_connections(addresses) if can_end else 0
+    finally:
+        with suppress(OSError):  # without CAP_NET_RAW
+            tickle(connections)

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._upkeep.guards import Guards
     from kubevip_netfilter.devices import Device
 
-_IPVS_DEVICE = "kube-ipvs0"
+IPVS_DEVICE = "kube-ipvs0"
 
 
 def is_parked(devices: Devices, entry: AddressEvent) -> bool:
     """Return whether an address is a host address on `lo` or `kube-ipvs0`."""
     device = devices.device(entry.ifindex)
-    is_apart = device is not None and (device.is_loopback or device.name == _IPVS_DEVICE)
+    is_apart = device is not None and (device.is_loopback or device.name == IPVS_DEVICE)
     return is_apart and entry.is_host_address
 
 

@@ -141,6 +141,10 @@ class AddressReconciler:
         """Return whether an address is RAISING, UP or MISSING."""
         return address in self._held
 
+    def list_held(self) -> dict[IPAddress, Tenure]:
+        """Return the tenure of each address that is RAISING, UP or MISSING."""
+        return {address: held.tenure for address, held in self._held.items()}
+
     def find_raising(self, address: IPAddress) -> Held | None:
         """Return the address if a batch has raised it, and its task has not come yet."""
         held = self._held.get(address)

@@ -1,0 +1,113 @@
+"""Tells the clients of an address's last holder that their connections are gone, even if that holder has died.
+
+A holder lists the connections to its addresses again and again, and its election copies the list to the nodes that
+could follow it (`kubevip.Notes`). The next holder tickles each listed client (`kubevip_netfilter.segments`). An old
+list does no harm, because a living connection ignores a tickle. So a takeover never waits for the list.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
+
+from anyio import CapacityLimiter, Event, create_task_group, current_time, sleep
+
+from kubevip import Notes, in_background
+from kubevip_netfilter.open_connections import list_connections
+from kubevip_netfilter.segments import REPEAT_SECONDS, split_ends, tickle
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Mapping
+
+    from kubevip import IPAddress, Tenure
+
+_logger = logging.getLogger("kubevip.address")
+
+TOPIC = "connections"
+#: How often a holder lists its connections. With many, the pause is so many times as long as a list takes: together
+#: with sending it, that stays below 2 % of a processor.
+LIST_SECONDS, LIST_PAUSE = 1.0, 70
+#: The last list of an address that has left stays for so long, since the next holder may have to probe first.
+LINGER_SECONDS = 10.0
+#: The first tickles wait for the announcement, and leave the processors to the first new clients.
+FIRST_SECONDS = 0.1
+
+
+class ClientList:
+    """Writes the list of this node's connections, and tickles those in the lists of others.
+
+    :param held: returns the addresses that are up here.
+    :param has_ipvs: returns whether kube-proxy may serve addresses by IPVS.
+    """
+
+    def __init__(self, notes: Notes, held: Callable[[], Iterable[IPAddress]], has_ipvs: Callable[[], bool]) -> None:
+        self._notes, self._held, self._has_ipvs = notes, held, has_ipvs
+        self._raised: dict[bytes, Tenure] = {}  # the addresses whose first tickles are due
+        self._told: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
+        self._has_raised, self._limiter = Event(), CapacityLimiter(1)
+
+    def count_heard(self) -> int:
+        """Return how many connections other nodes have listed."""
+        return sum(len(topics.get(TOPIC, ())) for topics in self._notes.heard.values())
+
+    def note_raised(self, address: IPAddress, tenure: Tenure) -> None:
+        """Tickle the listed clients of an address soon, once for each tenure."""
+        if self._notes.heard and address.packed not in self._told.setdefault(tenure, set()):
+            self._told[tenure].add(address.packed)
+            self._raised[address.packed] = tenure
+            self._has_raised.set()
+
+    async def run(self) -> None:
+        """List and tickle, until cancelled."""
+        async with create_task_group() as tg:
+            tg.start_soon(self._keep_listing)
+            while True:
+                await self._has_raised.wait()
+                await sleep(FIRST_SECONDS)
+                raised, self._raised, self._has_raised = self._raised, {}, Event()
+                tg.start_soon(self._tell, raised)
+
+    async def _keep_listing(self) -> None:
+        limiter, took, listed = CapacityLimiter(1), 0.0, frozenset[bytes]()
+        held_at: dict[bytes, float] = {}
+        while True:
+            await sleep(max(LIST_SECONDS, LIST_PAUSE * took))
+            now, held = current_time(), {it.packed for it in self._held()} if self._notes.carriers else set[bytes]()
+            held_at = {it: at for it, at in held_at.items() if now - at < LINGER_SECONDS} | dict.fromkeys(held, now)
+            if held or listed:
+                work = partial(_list, held, listed, held_at.keys() - held, has_ipvs=self._has_ipvs())
+                listed, took = await in_background(work, limiter)
+                self._notes.write(TOPIC, listed)
+
+    async def _tell(self, raised: Mapping[bytes, Tenure]) -> None:
+        listed = await in_background(partial(_select, self._notes.read(TOPIC), raised), self._limiter)
+        if not listed:
+            return
+        _logger.info("telling the clients of %d connections that their holder is gone", len(listed))
+        offset = current_time() - time.monotonic()
+        for pause in (0.0, *REPEAT_SECONDS):
+            await sleep(pause)
+            due = (it for it in listed if raised[split_ends(it)[0]].valid_until > time.monotonic() + offset)
+            try:
+                await in_background(partial(tickle, due), self._limiter)
+            except OSError as error:
+                _logger.warning("clients are not told: %s (this process needs CAP_NET_RAW)", error.strerror)
+                return
+
+
+def _list(
+    held: Collection[bytes], before: Iterable[bytes], lingering: Collection[bytes], *, has_ipvs: bool
+) -> tuple[frozenset[bytes], float]:
+    """Return the new list, and the seconds of processor that it took."""
+    began = time.thread_time()
+    kept = _select(before, lingering) if lingering else []
+    listed = list_connections(held, Notes.MOST_RECORDS - len(kept), has_ipvs=has_ipvs) if held else frozenset[bytes]()
+    return listed.union(kept) if kept else listed, time.thread_time() - began
+
+
+def _select(connections: Iterable[bytes], addresses: Collection[bytes]) -> list[bytes]:
+    """Return the connections to `addresses`, and no record of another shape."""
+    return [it for it in connections if len(it) in (12, 36) and split_ends(it)[0] in addresses]
