@@ -187,7 +187,9 @@ def test_conditional_lines_name_the_members() -> None:
         ("", "tcp", {"balance": "leastConnections"}, []),
         ("persistence_timeout 50", "nft", {"clientAffinity": True, "masquerade": False}, []),
         ("lb_algo lc\nprotocol UDP", "nft", {"balance": "roundRobin", "masquerade": False}, ["lb_algo lc"]),
-        ("lb_algo rr\nlb_kind DR", "nft", {"balance": "roundRobin", "masquerade": True}, ["lb_kind DR"]),
+        ("lb_algo rr\nlb_kind TUN", "nft", {"balance": "roundRobin", "masquerade": True}, ["lb_kind TUN"]),
+        ("lb_algo wlc\nlb_kind DR", "nft", {"direct": True}, []),
+        ("lvs_sched sh\nlvs_method DR", "nft", {"direct": True, "clientAffinity": True}, []),
     ],
 )
 def test_virtual_server_gets_the_proxy_that_balances_alike(lines, proxy, options, lost) -> None:
@@ -195,6 +197,13 @@ def test_virtual_server_gets_the_proxy_that_balances_alike(lines, proxy, options
         INSTANCE % "" + f"virtual_server 192.0.2.75 80 {{\n{lines}\nreal_server 192.0.2.81 80 {{\n}}\n}}"
     )
     assert (config["loadBalancers"][0][proxy], found) == (options, lost)
+
+
+def test_direct_routing_keeps_the_port_and_checks_the_other() -> None:
+    server = "real_server 192.0.2.81 8080 {\nTCP_CHECK {\n}\n}"
+    config, _ = run(INSTANCE % "" + f"virtual_server 192.0.2.75 80 {{\nlb_kind DR\n{server}\n}}")
+    (balancer,) = config["loadBalancers"]
+    assert (balancer["backends"], balancer["healthCheck"]["port"]) == ([{"address": "192.0.2.81", "port": 80}], 8080)
 
 
 def test_missing_brace_costs_no_instance() -> None:

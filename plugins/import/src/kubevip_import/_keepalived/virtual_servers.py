@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 _CHECKS = {"TCP_CHECK": "tcp", "SMTP_CHECK": "tcp", "HTTP_GET": "http", "SSL_GET": "https"}
 _HEAVIEST = 256
+_HASHED = "a client's address is hashed: it keeps its backend while that is up"
 
 
 def convert_virtual_servers(root: Statement, draft: Draft) -> None:
@@ -32,14 +33,23 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
             draft.remark(Fate.CHANGED, block, "this is no virtual IP, so the port is balanced on every address")
         elif block.words[3:]:
             draft.remark(Fate.CHANGED, block, "words after the port are left out")
-        proxy, options = _choose_proxy(block, scheduler or block, algorithm, protocol, draft)
+        method = block.last("lb_kind", "lvs_method")
+        if is_direct := bool(vip) and method is not None and method.word(1) == "DR":
+            proxy, options = "nft", _return_directly(block, scheduler or block, algorithm, draft)
+        else:
+            proxy, options = _choose_proxy(block, scheduler or block, algorithm, protocol, draft)
+        backends, check = _read_backends(block, servers, algorithm, draft), _read_common_check(block, servers, draft)
+        if is_direct:  # IPVS ignores the port of a real server then, but keepalived checks it
+            if check and (checked := check.get("port", backends[0]["port"])) != port:
+                check["port"] = checked
+            backends = [it | {"port": port} for it in backends]
         balancer = {
             "type": protocol,
             "proxy": None if proxy == "tcp" else proxy,
             "port": port,
             "bindTo": [vip] if vip else "all",
-            "backends": _read_backends(block, servers, algorithm, draft),
-            "healthCheck": _read_common_check(block, servers, draft),
+            "backends": backends,
+            "healthCheck": check,
             proxy: options,
         }
         draft.add_balancer(f"{vip or address}-{protocol}-{port}", without_empty(balancer), block)
@@ -72,6 +82,16 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
     return backends
 
 
+def _return_directly(block: Statement, scheduler: Statement, algorithm: str, draft: Draft) -> Section:
+    """Return the options for a virtual server with `lb_kind DR`."""
+    if persistence := block.last("persistence_timeout"):
+        draft.remark(Fate.CHANGED, persistence, _HASHED)
+    if persistence or algorithm in ("sh", "mh"):
+        return {"direct": True, "clientAffinity": True}
+    draft.remark(Fate.CHANGED, scheduler, f"a hash of the connection replaces {algorithm}, so all nodes choose alike")
+    return {"direct": True}
+
+
 def _choose_proxy(
     block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft
 ) -> tuple[str, Section]:
@@ -81,7 +101,7 @@ def _choose_proxy(
     if method and not is_nat:
         draft.lose(method, "kubevip translates addresses: servers see the holder, and have to listen on their own")
     if persistence:
-        draft.remark(Fate.CHANGED, persistence, "a client's address is hashed: it keeps its backend while that is up")
+        draft.remark(Fate.CHANGED, persistence, _HASHED)
     if persistence or algorithm in ("sh", "mh"):
         return "nft", {"clientAffinity": True, "masquerade": not is_nat}
     if algorithm in ("lc", "wlc") and protocol == "tcp":
