@@ -218,7 +218,12 @@ proxies:
 - of: proxy nft options
   at: loadBalancers.0.nft
   start: {/loadBalancers.0.proxy: nft}
-  edits: {balance: roundRobin, clientAffinity: true, masquerade: false, sourceRanges: [10.9.0.0/24]}
+  edits:
+    balance: roundRobin
+    clientAffinity: true
+    masquerade: false
+    sourceRanges: [10.9.0.0/24]
+    direct & balance & /loadBalancers.0.backends.0.port: [true, null, 80]
 - {of: proxy nft, at: proxies.nft, start: {/loadBalancers.0.proxy: nft}, edits: {flowtable: true}}
 
 envoy:
@@ -289,7 +294,7 @@ announcers:
   edits: {alsoOn: ["*"]}
 - of: announcer address
   at: announcers.address
-  edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, fence: "off"}
+  edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, tellClients: false, fence: "off"}
 - of: announcer bgp
   at: announcers.bgp
   edits:
