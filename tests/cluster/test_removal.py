@@ -96,6 +96,7 @@ def test_pods_by_a_lease_serve_after_pods_by_raft(cluster):
         eventually(lambda: holder_of_lease(cluster).startswith("n"), "a node as the holder")
         cluster.holder(address)
         eventually(lambda: cluster.ask(address), "an answer")
+    cluster.sh("n1", documented("kubernetes.md", "kubectl -n kube-system patch secret"))
     cluster.sh("n1", BY_MANIFEST)
     cluster.wait_for_roll_out()
     eventually(lambda: holder_of_lease(cluster) == "kubevip-raft" and cluster.ask(address), "an answer by raft")
