@@ -4,8 +4,10 @@ from kubevip._cli.main import add_configuration_arguments, whole_parser
 from kubevip._cli.quoting import needs_quotes
 from kubevip._config.options import Options, options_from
 from kubevip._config.resolved import ResolvedInstance
+from kubevip._config.structuring.conversion import key_of
 from kubevip._config.survey import Answer, Survey, survey
 from kubevip._plugins.machine import read_machine
+from kubevip._plugins.registry import installed_providers
 
 __all__ = [
     "Answer",
@@ -13,6 +15,8 @@ __all__ = [
     "ResolvedInstance",
     "Survey",
     "add_configuration_arguments",
+    "installed_providers",
+    "key_of",
     "needs_quotes",
     "options_from",
     "read_machine",

@@ -11,12 +11,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from importlib import metadata
 from typing import TYPE_CHECKING
 
+from kubevip._contract.desired import Kind
 from kubevip._plugins.plugin import Origin, Plugin, built_in, installed, load_plugin
 from kubevip._plugins.spelling import did_you_mean
 from kubevip.errors import PluginError, how_to_install
 
 if TYPE_CHECKING:
-    from kubevip._contract.desired import Kind
     from kubevip.abc import AnyProvider, Command
 
 log = logging.getLogger("kubevip.plugins")
@@ -153,6 +153,12 @@ class PluginRegistry:
 
     def _installed_since(self) -> set[str]:
         return set() if self._installed is None else {origin.name for origin in installed()} - self._installed
+
+
+def installed_providers() -> Mapping[Kind, Mapping[str, AnyProvider]]:
+    """Load all installed plugins, and return their providers by kind and name."""
+    registry = PluginRegistry.load()
+    return {kind: registry.providers(kind) for kind in Kind}
 
 
 def extra_with(kind: str, name: str) -> str:

@@ -1,13 +1,22 @@
-"""The texts of `kubevip sample`: a configuration file, in kube-vip's own format or in the native one, and a unit."""
+"""The texts of `kubevip sample`: a configuration file in either format, its schema, and a unit."""
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 from pathlib import Path
 
 #: The unit of the documentation, with the place that it advises.
 UNIT = Path(__file__).with_name("kubevip.service")
+
+
+def schema() -> str:
+    """Return the JSON Schema of a file for this installation."""
+    from kubevip.cli import installed_providers
+    from kubevip_source_file._schema.file import describe_file
+
+    return json.dumps(describe_file(installed_providers()), indent=1) + "\n"
 
 
 def unit() -> str:
@@ -77,6 +86,8 @@ loadBalancers:
 """
 
 NATIVE = """\
+# yaml-language-server: $schema=kubevip.schema.json
+# Editors complete and check the keys after: kubevip sample schema > kubevip.schema.json
 # Three machines, one address. The file is the same on all of them: each knows itself by its host name or address.
 apiVersion: kubevip/v1
 elections:

@@ -39,23 +39,27 @@ def configure_sample(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `kubevip sample`."""
     parser.add_argument(
         "what",
-        choices=("config", "unit"),
-        help="config: a configuration file to begin with; unit: a unit for systemd that runs this installation",
+        choices=("config", "unit", "schema"),
+        help="config: a configuration file to begin with; unit: a unit for systemd that runs this installation; "
+        "schema: a JSON Schema of the file with the installed plugins, for editors",
     )
     parser.add_argument("--native", action="store_true", help="in the native format instead of kube-vip's own")
 
 
 def print_sample(parsed: argparse.Namespace, client: Client) -> int:
     """Print a file to begin with; return the exit status."""
-    from kubevip_source_file._sample import NATIVE, ORIGINAL, unit
+    from kubevip_source_file._sample import NATIVE, ORIGINAL, schema, unit
 
-    print(unit() if parsed.what == "unit" else NATIVE if parsed.native else ORIGINAL, end="")
+    if parsed.what == "config":
+        print(NATIVE if parsed.native else ORIGINAL, end="")
+    else:
+        print(unit() if parsed.what == "unit" else schema(), end="")
     return 0
 
 
 SAMPLE = Command(
     name="sample",
-    summary="print a configuration file, or a unit for systemd, to begin with",
+    summary="print a configuration file to begin with, its schema, or a unit for systemd",
     configure=configure_sample,
     run=print_sample,
 )
