@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import pytest
 from tests.checkout import PARTS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
 ROOT = Path(__file__).parents[2]
 BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
@@ -28,6 +29,15 @@ def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str
     result = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False, **options)
     assert result.returncode == 0, f"{command}\n{result.stdout}\n{result.stderr}"
     return result
+
+
+def install_by_uv(place: Path, variables: Mapping[str, str], *arguments: str | Path) -> Path:
+    """Make an environment, install into it, and return its bin folder."""
+    uv, python = Path(sys.executable).with_name("uv"), place / "bin" / "python"
+    run(uv, "venv", "-q", "--allow-existing", "--python", sys.executable, place, env=variables)
+    run(uv, "pip", "install", "-q", "--python", python, *arguments, env=variables)
+    run(uv, "pip", "check", "--python", python, env=variables)
+    return place / "bin"
 
 
 def third_party() -> Iterable[str]:
@@ -83,6 +93,14 @@ def copy_checkout(folder: Path, *plugins: str) -> Path:
         if is_wanted and (ROOT / name).is_file():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, folder / name)
+    return folder
+
+
+def copy_as_release(folder: Path, version: str) -> Path:
+    """Copy the checkout, with another version and with this environment."""
+    settings = copy_checkout(folder) / "core/src/kubevip/_version.py"
+    settings.write_text(re.sub(r'__version__ = ".*?"', f'__version__ = "{version}"', settings.read_text()))
+    (folder / ".venv").symlink_to(ROOT / ".venv")
     return folder
 
 

@@ -6,7 +6,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import tarfile
 import tomllib
 import zipfile
@@ -21,7 +20,7 @@ from tests.checkout import CORE, LIBRARIES, PARTS
 from kubevip import __version__ as VERSION  # noqa: N812
 from kubevip._version import LIBRARY_VERSION
 
-from .conftest import run
+from .conftest import install_by_uv, run
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -128,13 +127,8 @@ def install(dist: Path, offline: dict[str, str], tmp_path_factory: pytest.TempPa
     """Return a function that installs a requirement into an environment of its own and returns its bin folder."""
 
     def installed(requirement: str) -> Path:
-        place = tmp_path_factory.mktemp("env")
-        uv, python = Path(sys.executable).with_name("uv"), place / "bin" / "python"
-        run(uv, "venv", "-q", "--allow-existing", "--python", sys.executable, place, env=offline)
-        pins = ("-c", ROOT / "constraints.txt")
-        run(uv, "pip", "install", "-q", "--python", python, *pins, "--find-links", dist, requirement, env=offline)
-        run(uv, "pip", "check", "--python", python, env=offline)
-        return place / "bin"
+        sources = ("-c", ROOT / "constraints.txt", "--find-links", dist)
+        return install_by_uv(tmp_path_factory.mktemp("env"), offline, *sources, requirement)
 
     return installed
 

@@ -26,6 +26,7 @@ def find_commit() -> str:
 
 def find_parts_of_other_releases() -> list[str]:
     """Return name and version of each of kubevip's own distributions that is not of this release."""
-    found = (metadata.PathDistribution(it) for path in sys.path for it in Path(path).glob("kubevip*.dist-info"))
+    files = (it for path in sys.path for it in Path(path).glob("kubevip*.dist-info/METADATA"))
+    found = (metadata.PathDistribution(it.parent) for it in files)
     others = (it.metadata for it in found if it.version not in (__version__, LIBRARY_VERSION))
-    return sorted({f"{it['Name']} {it['Version']}" for it in others if it.get("Author") == AUTHOR})
+    return sorted({f"{it['Name']} {it['Version']}" for it in others if it.get_all("Author") == [AUTHOR]})

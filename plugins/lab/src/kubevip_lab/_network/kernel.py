@@ -17,6 +17,7 @@ _MS_NOSUID_NODEV_NOEXEC = 0x2 | 0x4 | 0x8
 _MS_REC = 0x4000
 _MS_PRIVATE = 0x4_0000
 _PR_SET_PDEATHSIG = 1
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on every architecture but Alpha and MIPS
 
 
 @cache
@@ -25,7 +26,7 @@ def _libc() -> ctypes.CDLL:
 
 
 def _check(result: int) -> None:
-    if result != 0:
+    if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 
@@ -49,6 +50,18 @@ def mount(kind: str, target: str) -> None:
     """Mount a file system that has no device ("proc", "sysfs") at `target`."""
     name = kind.encode()
     _check(_libc().mount(name, target.encode(), name, ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None))
+
+
+def open_pidfd(pid: int) -> int:
+    """Return a descriptor of a process. Some builds of Python lack `os.pidfd_open`."""
+    descriptor: int = _libc().syscall(*map(ctypes.c_long, (_PIDFD_OPEN, pid, 0)))
+    _check(descriptor)
+    return descriptor
+
+
+def signal_pidfd(descriptor: int, number: int) -> None:
+    """Send a signal to the process of such a descriptor."""
+    _check(_libc().syscall(*map(ctypes.c_long, (_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0))))
 
 
 def die_with_parent() -> None:

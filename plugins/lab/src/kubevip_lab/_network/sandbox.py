@@ -77,7 +77,7 @@ def _attend(keeper: int, reports: IO[bytes]) -> Any:
             early.append(number)
             return
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(first, number)
+            kernel.signal_pidfd(first, number)
 
     def end(number: int, frame: FrameType | None) -> None:
         raise SystemExit(128 + number)
@@ -92,7 +92,7 @@ def _attend(keeper: int, reports: IO[bytes]) -> Any:
             report = json.loads(line)
             if "first" in report:
                 with suppress(ProcessLookupError):
-                    first = os.pidfd_open(report.pop("first"))
+                    first = kernel.open_pidfd(report.pop("first"))
                 for number in tuple(early):
                     forward(number, None)
             outcome.update(report)

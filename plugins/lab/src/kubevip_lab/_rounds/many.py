@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network.daemon import send
+from kubevip_lab._network.kernel import open_pidfd
 from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
@@ -188,7 +189,7 @@ def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
 
     Unlike a loss of power this lets their connections end, as a crash of the program does.
     """
-    ends = [os.pidfd_open(pid) for pid in tree]
+    ends = [open_pidfd(pid) for pid in tree]
     try:
         send(tree, signal.SIGSTOP)  # else one that outlives another by a moment might act on its death
         send(tree, signal.SIGKILL)
