@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels image reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels deb image release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -49,7 +49,8 @@ chart: setup     ## Write the Helm chart and the plain manifests into dist/
 
 test-machines: setup ## As root: the commands of bare-metal.md on a virtual machine, beside real firewalls; see tools/machines
 	@tools/machines/machines prepare
-	@$(BIN)/python -m pytest --timeout 1800 --verbose --exitfirst $(ARGS) tests/machines/test_bare_metal.py
+	@$(BIN)/python -m pytest --timeout 1800 --verbose --exitfirst $(ARGS) \
+		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),package role bare_metal))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
@@ -69,7 +70,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 
@@ -81,6 +82,14 @@ build/checked/pyright: $(TYPED)
 wheels:          ## Build the distributions into dist/
 	@tools/setup build
 	@tools/wheels dist
+
+deb:             ## Build the Debian package for this system into dist/; EXTRAS=k8s adds extras
+	@tools/setup run
+	@tools/wheels dist >/dev/null
+	@tools/deb/build dist $(EXTRAS)
+
+release: setup   ## Write all files of a release into dist/release; ARGS goes to the image's builder
+	@tools/release dist/release $(ARGS)
 
 image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it
 	@tools/image "$(IMAGE)" $(ARGS)

@@ -106,7 +106,9 @@ def how_to_install(*extras: str) -> str:
         distribution = metadata.distribution("kubevip")
     except metadata.PackageNotFoundError:
         return f"{program} '{wanted}'"
-    if (distribution.read_text("INSTALLER") or "").strip() == "uv":
+    if (installer := (distribution.read_text("INSTALLER") or "").strip()) == "dpkg":
+        return f"make deb EXTRAS={','.join(extras)}, and install that package"
+    if installer == "uv":
         program = f"uv pip install --python {sys.executable}"
     match json.loads(distribution.read_text("direct_url.json") or "{}"):
         case {"url": str(url), "vcs_info": {"vcs": vcs, "commit_id": commit}}:
