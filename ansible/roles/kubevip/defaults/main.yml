@@ -1,0 +1,19 @@
+# Paths are on the machine that runs Ansible. Relative ones begin in the folder in which it was started.
+
+# The Debian package: that of a release, or of `make deb`.
+kubevip_package: ""
+
+# The configuration, a Jinja template.
+kubevip_config: config.yaml
+
+# The folder of `kubevip raft keys`. The role makes it, and adds missing members. "" for an election without such keys.
+kubevip_keys: keys
+
+# This host's name among the members of the election.
+kubevip_node: "{{ inventory_hostname }}"
+
+# Whether a running node is restarted after a change. Set it for nodes that cannot upgrade without a gap.
+kubevip_restart: false
+
+# How long a node may take to join its group.
+kubevip_ready_seconds: 120

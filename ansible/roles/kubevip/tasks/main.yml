@@ -1,0 +1,31 @@
+- name: Check the role's variables
+  ansible.builtin.assert:
+    that: kubevip_package_path is file and kubevip_config_path is file
+    fail_msg: >-
+      kubevip_package ({{ kubevip_package_path }}) has to name the Debian package,
+      and kubevip_config ({{ kubevip_config_path }}) the configuration
+    quiet: true
+
+- name: Look for keys that the node has already
+  ansible.builtin.stat:
+    path: /etc/kubevip/pki/tls.key
+    get_checksum: false
+  register: kubevip_own_key
+
+# Other hosts read this one's name from its facts: they cannot see its role defaults.
+- name: Note the node's name
+  ansible.builtin.set_fact:
+    kubevip_member: "{{ kubevip_node }}"
+
+# Each turn of the loop includes the tasks for one host alone, so the role needs no `serial`.
+- name: Set up one node after the other
+  ansible.builtin.include_tasks: node.yml
+  loop: "{{ ansible_play_batch }}"
+  loop_control:
+    loop_var: kubevip_turn
+  when: kubevip_turn == inventory_hostname
+
+# A new group has a majority only when most members run. With `serial`, those of later batches do not run yet.
+- name: Wait for the new nodes
+  ansible.builtin.import_tasks: wait.yml
+  when: not kubevip_was_running and ansible_play_hosts_all | last in ansible_play_batch

@@ -1,0 +1,91 @@
+- name: Stop when another node has failed
+  ansible.builtin.assert:
+    that: ansible_play_hosts == ansible_play_hosts_all
+    fail_msg: "left as it is, because {{ ansible_play_hosts_all | difference(ansible_play_hosts) | join(', ') }} failed"
+    quiet: true
+
+- name: Ask whether kubevip runs
+  ansible.builtin.command: systemctl is-active kubevip
+  register: kubevip_unit
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Note the answer
+  ansible.builtin.set_fact:
+    kubevip_was_running: "{{ kubevip_unit.stdout == 'active' }}"
+
+- name: Copy the package
+  ansible.builtin.copy:
+    src: "{{ kubevip_package_path }}"
+    dest: "{{ kubevip_copied_package }}"
+    mode: "0644"
+
+- name: Compare it with the installed one
+  ansible.builtin.shell: >-
+    dpkg-query --show --showformat '${Status}' kubevip | grep -q 'ok installed' &&
+    dpkg-deb --info {{ kubevip_copied_package }} md5sums | cmp -s - "$(dpkg-query --control-path kubevip md5sums)"
+  register: kubevip_comparison
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+# The module apt would keep an older build that has the same version.
+- name: Install the package
+  ansible.builtin.command: >-
+    apt-get install --yes --reinstall --allow-downgrades -o DPkg::Lock::Timeout=300 {{ kubevip_copied_package }}
+  environment:
+    DEBIAN_FRONTEND: noninteractive
+  when: kubevip_comparison.rc != 0
+  register: kubevip_installing
+  changed_when: true
+
+- name: Make the missing keys
+  ansible.builtin.include_tasks: keys.yml
+  when:
+    - kubevip_keys | length > 0
+    - not kubevip_own_key.stat.exists
+    - (kubevip_keys_path ~ '/' ~ kubevip_node) is not directory
+    - not ansible_check_mode
+
+- name: Copy the node's keys
+  ansible.builtin.copy:
+    src: "{{ kubevip_keys_path }}/{{ kubevip_node }}/"
+    dest: /etc/kubevip/pki/
+    mode: "0600"
+    directory_mode: "0700"
+  diff: false
+  when: kubevip_keys | length > 0 and (kubevip_keys_path ~ '/' ~ kubevip_node) is directory
+
+- name: Write the configuration, if kubevip accepts it
+  ansible.builtin.template:
+    src: "{{ kubevip_config_path }}"
+    dest: /etc/kubevip/config.yaml
+    mode: "0644"
+    validate: kubevip check %s
+  register: kubevip_writing
+
+- name: Restart the running node
+  ansible.builtin.systemd:
+    name: kubevip
+    state: restarted
+  when: kubevip_was_running and kubevip_restart | bool and (kubevip_installing is changed or kubevip_writing is changed)
+
+# The package's own reload only warns when the old version goes on. This one fails then, and so stops the play: in every
+# run, until the installed version runs. It does nothing to a node that has version and file already.
+- name: Let the running node take the package and the file
+  ansible.builtin.command: kubevip reload --upgrade
+  changed_when: kubevip_installing is changed or kubevip_writing is changed
+  when: kubevip_was_running
+
+- name: Start kubevip
+  ansible.builtin.systemd:
+    name: kubevip
+    enabled: true
+    state: started
+    no_block: true
+  when: not ansible_check_mode or kubevip_comparison.rc == 0
+
+- name: Wait before the next node
+  ansible.builtin.import_tasks: wait.yml
+  when: kubevip_was_running
