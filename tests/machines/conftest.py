@@ -7,7 +7,10 @@ import os
 from contextlib import ExitStack
 
 import pytest
+from tests.machines.fleet import LATER, Fleet, build_package
 from tests.machines.machines import MEMBERS, Machines
+
+from kubevip import __version__
 
 _kept = []  # the programs of nodes that stay up
 
@@ -30,7 +33,36 @@ def machines(tmp_path_factory):
                 made.tool("down")
 
 
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    """Three machines that have just been installed, and a client that is also the administrator's machine."""
+    with ExitStack() as started:
+        made = Fleet("test", tmp_path_factory.mktemp("fleet"), started)
+        made.tool("down")
+        try:
+            made.boot()
+            yield made
+        finally:
+            if os.environ.get("KEEP_MACHINES"):
+                _kept.append(started.pop_all())
+            else:
+                made.tool("down")
+
+
+@pytest.fixture(scope="session")
+def package(tmp_path_factory):
+    """The Debian package of this checkout."""
+    return build_package(tmp_path_factory.mktemp("package"), __version__)
+
+
+@pytest.fixture(scope="session")
+def later_package(tmp_path_factory):
+    """The package of a later release."""
+    return build_package(tmp_path_factory.mktemp("package"), LATER)
+
+
 def pytest_exception_interact(node, report):
     """Show the guest's log beside a failure."""
-    if (made := getattr(node, "funcargs", {}).get("machines")) is not None:
+    fixtures = getattr(node, "funcargs", {})
+    if (made := fixtures.get("machines") or fixtures.get("fleet")) is not None and report.when == "call":
         report.sections.append(("journal of n1", made.sh("n1", "journalctl --no-pager -u kubevip -n 60")))

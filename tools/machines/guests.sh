@@ -63,6 +63,8 @@ start_qemu() { # NODE
 run() { # NODE COMMAND: standard input goes to the command
     if [ -e "$STATE/$1.disk" ]; then
         python3 "$HERE/agent.py" "$STATE/$1.agent" "${*:2}"
+    elif [ -e "$STATE/$1.root" ]; then
+        run_in_container "$@"
     else
         ip netns exec "$PREFIX-$1" bash -c "${*:2}"
     fi
@@ -112,8 +114,9 @@ down() {
     local space
     [ -e "$STATE/namespaces" ] || return 0
     while read -r space; do # qemu is in the switch's namespace
-        ip netns pids "$space" | xargs -r kill -9
+        ip netns pids "$space" | xargs -r kill -9 2>/dev/null || true # a container's processes end with its first
         ip netns delete "$space"
     done <"$STATE/namespaces"
+    remove_containers
     rm -rf "$STATE"
 }

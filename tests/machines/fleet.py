@@ -1,0 +1,131 @@
+"""Three fresh machines that an administrator reaches by ssh. n1 is a guest; n2 and n3 are containers of its Debian.
+
+MACHINES_FIRST=container makes n1 one, too: that is many times faster, and leaves out Debian's kernel.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+
+from tests.checkout import ROOT
+from tests.machines.machines import CLIENT, TIMING, VIP, Machines, eventually
+from tests.packaging.conftest import copy_as_release
+
+NODES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
+#: The version to which tests upgrade.
+LATER = "99.0.0"
+#: The pair of the manual.
+ALIASES = {"lb1": "n1", "lb2": "n2"}
+BALANCER = f"""\
+loadBalancers:
+- {{name: echo, type: tcp, port: 80, bindTo: [api], backends: [{{address: {CLIENT}, port: 7}}]}}
+"""
+
+#: Sends on one connection and on ever new ones, until the file `stop` exists. Any loss ends it with an error.
+CUSTOMER = f"""
+import os, socket, time
+def echo(connection):
+    connection.sendall(b"x")
+    assert connection.recv(1) == b"x"
+kept, count = socket.create_connection(("{VIP}", 80), 60), 0
+while not os.path.exists("stop"):
+    echo(kept)
+    with socket.create_connection(("{VIP}", 80), 60) as new:
+        echo(new)
+    count += 1
+    print(count, flush=True)
+    time.sleep(0.1)
+"""
+
+
+def with_slow_timing(text: str) -> str:
+    return text.replace("  raft:\n", f"  raft:\n    timing: {TIMING}\n")
+
+
+class Fleet(Machines):
+    def boot(self) -> None:
+        self.tool(os.environ.get("MACHINES_FIRST", "guest"), "n1")
+        self.tool("container", "n2")
+        self.tool("container", "n3")
+        self.start("client", "socat TCP-LISTEN:7,fork,reuseaddr PIPE", "echo.log")
+        self._set_up_ssh()
+        for name in (".venv", "ansible"):
+            (self.folder / name).symlink_to(ROOT / name)
+        (self.folder / "dist").mkdir()
+
+    def _set_up_ssh(self) -> None:
+        """Give the administrator a key, and an ssh and an scp that know the nodes by name."""
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.folder / "id"], check=True)
+        for node in NODES:
+            self.sh(node, "mkdir -p /root/.ssh; cat >/root/.ssh/authorized_keys", (self.folder / "id.pub").read_text())
+        hosts = NODES | {alias: NODES[node] for alias, node in ALIASES.items()}
+        (self.folder / "ssh_config").write_text(
+            f"IdentityFile {self.folder}/id\nUserKnownHostsFile {self.folder}/known\nStrictHostKeyChecking accept-new\n"
+            + "".join(f"Host {name}\n  HostName {address}\n" for name, address in hosts.items())
+        )
+        (self.folder / "bin").mkdir()
+        for name in ("ssh", "scp", "sftp"):
+            (self.folder / "bin" / name).write_text(
+                f'#!/bin/sh\nexec {shutil.which(name)} -F {self.folder}/ssh_config "$@"\n'
+            )
+            (self.folder / "bin" / name).chmod(0o755)
+
+    def at_desk(self, script: str) -> str:
+        """Run commands on the administrator's machine. `make deb` has run for all tests, so it does nothing here."""
+        variables = f"PATH={self.folder}/bin:$PATH LC_ALL=C.UTF-8 ANSIBLE_TIMEOUT=120 ANSIBLE_PIPELINING=1"
+        home = shlex.quote(f"{self.folder}/.ansible")
+        return self.sh("client", f"cd {self.folder}; export {variables} ANSIBLE_HOME={home}; make() {{ :; }}\n{script}")
+
+    def offer(self, package) -> None:
+        for older in self.folder.glob("dist/*.deb"):
+            older.unlink()
+        shutil.copy(package, self.folder / "dist")
+
+    def status(self, node: str):
+        return json.loads(self.sh(node, "kubevip status --json"))
+
+    def move_to(self, node: str) -> None:
+        def has_moved() -> bool:
+            if self.holders() != [node]:
+                self.sh("n2", f"kubevip move api {node}")
+            return self.holders() == [node]
+
+        eventually(has_moved, f"the address on {node}")
+
+    def wait_for_one_holder(self) -> None:
+        eventually(lambda: self.sh("client", f"ping -c1 -W5 {VIP}") and len(self.holders()) == 1, "one holder")
+
+    def wait_for_three_members(self) -> None:
+        for node in NODES:
+            eventually(lambda: self.status(node)["elections"][0]["quorum"] == "3/3", f"all members on {node}")  # noqa: B023
+        self.wait_for_one_holder()
+
+    @contextmanager
+    def under_a_client(self):
+        """Fail if a client loses a connection, or is refused one, during the block."""
+        (self.folder / "customer.py").write_text(CUSTOMER)
+        (self.folder / "stop").unlink(missing_ok=True)
+        log = self.folder / "customer.log"
+        eventually(lambda: self.sh("client", f"echo x | socat -t 5 - TCP:{VIP}:80,connect-timeout=5"), "the balancer")
+        customer = self.start("client", f"{sys.executable} customer.py", log.name)
+        eventually(log.read_text, "the client's first answer")
+        try:
+            yield
+        finally:
+            (self.folder / "stop").touch()
+        assert customer.wait(120) == 0, log.read_text()[-1000:]
+        print(f"the client made {log.read_text().split()[-1]} connections, and lost none")
+
+
+def build_package(folder, version: str):
+    """Return the package of this checkout, under that version."""
+    copy_as_release(folder, version)
+    subprocess.run("tools/wheels dist >/dev/null && tools/deb/build dist", shell=True, cwd=folder, check=True)
+    (package,) = folder.glob("dist/*.deb")
+    return package

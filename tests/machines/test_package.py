@@ -1,0 +1,101 @@
+"""The Debian package on fresh machines: the first commands of docs/bare-metal.md, upgrades, and removal."""
+
+import re
+import subprocess
+
+from tests.checkout import ROOT
+from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
+from tests.machines.machines import VIP, documented, eventually
+
+from kubevip import __version__
+
+
+def install(fleet, node, package):
+    fleet.offer(package)
+    return fleet.at_desk(
+        f"scp dist/*.deb root@{node}:; ssh root@{node} apt-get install -y --allow-downgrades ./{package.name} 2>&1"
+    )
+
+
+def builds(fleet, node):
+    return [it.partition("-")[0] for it in fleet.sh(node, "ls /usr/lib/kubevip").split() if it[0].isdigit()]
+
+
+def test_lintian_accepts_the_package(package):
+    subprocess.run(["lintian", "--allow-root", "--fail-on", "error,warning", package], check=True)
+
+
+def test_manual_gives_three_machines_an_address_with_keys(fleet, package):
+    fleet.offer(package)
+    (commands,) = documented("Three machines")
+    fleet.at_desk(with_slow_timing(commands))
+    fleet.wait_for_three_members()
+    for node in NODES:
+        assert fleet.status(node)["fence"] == "nft"
+        assert fleet.sh(node, "systemctl is-enabled kubevip; dpkg --verify kubevip | grep -v /doc/ || :") == "enabled\n"
+        assert "without keys" not in fleet.sh(node, "journalctl --unit kubevip --output cat")
+
+
+def test_package_upgrades_under_a_client_that_loses_nothing(fleet, later_package):
+    for node in NODES:
+        fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)
+    fleet.move_to("n1")
+    with fleet.under_a_client():
+        for node in NODES:
+            assert "NOT upgraded" not in install(fleet, node, later_package)
+            assert fleet.status(node)["version"] == LATER
+            assert fleet.holders() == ["n1"]
+        assert builds(fleet, "n1") == [__version__, LATER]  # the old worker still has the client's connection
+
+
+def test_package_goes_back_under_a_client(fleet, package):
+    fleet.move_to("n2")
+    with fleet.under_a_client():
+        install(fleet, "n2", package)
+    assert (fleet.status("n2")["version"], fleet.holders()) == (__version__, ["n2"])
+
+
+def test_old_version_goes_on_when_the_upgrade_is_refused(fleet, later_package):
+    fleet.sh("n2", "cp /etc/kubevip/config.yaml good; echo 'misspelt: 1' >>/etc/kubevip/config.yaml")
+    with fleet.under_a_client():
+        assert "the running daemon was NOT upgraded" in install(fleet, "n2", later_package)
+        assert fleet.status("n2")["version"] == __version__
+        assert __version__ in builds(fleet, "n2")
+        fleet.sh("n2", "cp good /etc/kubevip/config.yaml; systemctl reload kubevip")
+    assert fleet.status("n2")["version"] == LATER
+
+
+def test_package_removes_the_builds_that_nothing_runs(fleet, later_package):
+    fleet.sh("n3", "dpkg-reconfigure kubevip")
+    assert builds(fleet, "n3") == [LATER]
+
+
+def test_removal_leaves_no_address_and_no_table(fleet):
+    fleet.move_to("n1")
+    for node in NODES:
+        fleet.sh(node, "apt-get remove -y kubevip")
+        left = fleet.sh(node, "ip address; nft list tables; ps -e -o args= | grep -v grep; ls /usr/lib /usr/bin")
+        assert "kubevip" not in left
+        assert VIP not in left
+        if node == "n1":
+            fleet.wait_for_one_holder()
+    for node in NODES:
+        assert "tls.key" in fleet.sh(node, "ls /etc/kubevip")
+        fleet.sh(node, "apt-get purge -y kubevip")
+        assert fleet.sh(node, "find /etc /usr/lib /var/lib -maxdepth 4 -name '*kubevip*'") == ""
+
+
+def test_manual_gives_a_pair_an_address(fleet, package):
+    """The machines keep their names, and an emulated one needs a longer interval."""
+    fleet.offer(package)
+    file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/pair.md").read_text(), re.DOTALL)[1]
+    file = file.replace("name: lb", "name: n").replace("    id: 51\n", "    id: 51\n    interval: 3s\n")
+    (fleet.folder / "config.yaml").write_text(file)
+    for node in ("n1", "n2"):
+        fleet.sh(node, "rm kubevip_*.deb; systemctl start nginx")
+    fleet.at_desk(*documented("Two machines"))
+    eventually(lambda: all(fleet.status(node)["groups"] for node in ("n1", "n2")), "both daemons")
+    fleet.wait_for_one_holder()
+    (holder,) = fleet.holders()
+    fleet.sh(holder, "systemctl stop nginx")
+    eventually(lambda: fleet.holders() == list({"n1", "n2"} - {holder}), "the takeover")

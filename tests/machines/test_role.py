@@ -1,0 +1,62 @@
+"""The Ansible role on fresh machines, by the command of docs/ansible.md."""
+
+import re
+import shutil
+
+import pytest
+from tests.checkout import ROOT
+from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
+from tests.machines.machines import CommandError, documented
+
+PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/ansible.md").read_text(), re.MULTILINE)[1]
+CONFIG = with_slow_timing(documented("3. Configure", "yaml")[0]).partition("loadBalancers:")[0] + BALANCER
+
+
+def play(fleet, options=""):
+    """Return Ansible's output."""
+    return fleet.at_desk(f"{PLAY} -e kubevip_ready_seconds=600 {options} 2>&1 | cat")
+
+
+def test_role_gives_three_machines_an_address_with_keys(fleet, package):
+    fleet.offer(package)
+    (fleet.folder / "config.yaml").write_text(CONFIG)
+    play(fleet)
+    fleet.wait_for_three_members()
+    assert [it for it in (fleet.folder / "keys").rglob("*") if it.stat().st_mode & 0o077] == []
+    assert (fleet.folder / "keys/_ca/ca.key").exists()
+    for node in NODES:
+        assert fleet.sh(node, "find /etc /run /root /tmp -name ca.key 2>/dev/null || :") == ""
+
+
+def test_second_run_changes_nothing(fleet):
+    assert re.findall(r"changed=(\d+)", play(fleet)) == ["0"] * 3
+
+
+def test_role_stops_at_the_first_node_for_a_bad_file(fleet):
+    (fleet.folder / "bad.yaml").write_text(CONFIG.replace("virtualIPs", "virtualIP"))
+    with pytest.raises(CommandError, match="did you mean") as failure:
+        play(fleet, "-e kubevip_config=bad.yaml")
+    assert str(failure.value).count("left as it is, because n1") >= 2
+    for node in NODES:
+        assert fleet.sh(node, "cat /etc/kubevip/config.yaml") == CONFIG
+
+
+def test_role_upgrades_node_by_node_under_a_client(fleet, later_package):
+    fleet.offer(later_package)
+    fleet.move_to("n2")
+    with fleet.under_a_client():
+        said = play(fleet)
+    step_and_node = r"TASK \[kubevip : (Install|Wait until).*\n(?:FAILED - RETRYING.*\n)*(?:ok|changed): \[(n.)"
+    steps = re.findall(step_and_node, said)
+    assert steps == [(step, node) for node in NODES for step in ("Install", "Wait until")]
+    assert [fleet.status(node)["version"] for node in NODES] == [LATER] * 3
+
+
+def test_role_signs_new_keys_by_the_same_ca_only(fleet):
+    fleet.sh("n3", "rm -r /etc/kubevip/pki")
+    shutil.rmtree(fleet.folder / "keys/n3")
+    with pytest.raises(CommandError, match="Other members have keys, but their CA is not in"):
+        play(fleet, "--limit n2,n3 -e kubevip_keys=lost")
+    play(fleet, "--limit n3")
+    assert fleet.sh("n3", "cat /etc/kubevip/pki/ca.crt") == (fleet.folder / "keys/n1/ca.crt").read_text()
+    fleet.wait_for_three_members()
