@@ -1,0 +1,46 @@
+"""Print the components of the wheels in FOLDER as a CycloneDX bill of materials: components.py FOLDER.
+
+These are kubevip's distributions, and all that their extras bring on this platform, in the tested versions. The image
+and the Debian package have a part of them. Python and the image's base system are not listed.
+"""
+
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from project import URL, VERSION
+
+
+def resolve(folder: Path) -> list[dict[str, Any]]:
+    """Return the metadata of each distribution that pip would install for all of the wheels."""
+    with tempfile.NamedTemporaryFile("r") as report:
+        pip = (sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed")
+        wheels = [f"{it}[keys]" if "election_raft" in it.name else str(it) for it in folder.resolve().glob("*.whl")]
+        subprocess.run([*pip, "--report", report.name, "-c", folder / "constraints.txt", *wheels], check=True)
+        return [it["metadata"] for it in json.load(report)["install"]]
+
+
+def describe(metadata: dict[str, Any]) -> dict[str, Any]:
+    """Return a distribution as a component."""
+    name, version = re.sub(r"[-_.]+", "-", metadata["name"]).lower(), metadata["version"]
+    component = {"type": "library", "name": name, "version": version, "purl": f"pkg:pypi/{name}@{version}"}
+    if expression := metadata.get("license_expression"):
+        return component | {"licenses": [{"expression": expression}]}
+    # Older metadata has classifiers, or a text whose first line names the licence.
+    names = [it.rpartition(" :: ")[2] for it in metadata.get("classifier", ()) if it.startswith("License ::")]
+    names = names or metadata.get("license", "").strip().splitlines()[:1]
+    return component | {"licenses": [{"license": {"name": it}} for it in names]}
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    product = {"type": "application", "name": "kubevip", "version": VERSION}
+    links = {"externalReferences": [{"type": "website", "url": URL}]} if URL else {}
+    components = sorted(map(describe, resolve(Path(sys.argv[1]))), key=lambda it: str(it["name"]))
+    head = {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "metadata": {"component": product | links}}
+    print(json.dumps(head | {"components": components}, indent=1))
