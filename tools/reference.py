@@ -78,7 +78,8 @@ def sections() -> Iterator[tuple[str, Any]]:
             if provider.config not in (FileConfig, StaticConfig):  # no file names these
                 yield f"`{section}.{name}`", provider.config
             if provider.options is not None:
-                yield f"`loadBalancers[].{name}`", provider.options
+                place = "virtualIPs[].announce[]" if kind is Kind.ANNOUNCER else "loadBalancers[]"
+                yield f"`{place}.{name}`", provider.options
 
 
 def keys_of(cls: Any, prefix: str = "") -> Iterator[tuple[str, str, str]]:

@@ -488,14 +488,15 @@ others:
   edits:
     addresses.0.name: renamed
     addresses.0.hostName: other
+    addresses.0.identifyByName: true
     addresses.0.group: null
     addresses.0.interface: u0
     addresses.0.announce: [address]
     addresses.0.hardwareAddress: "02:00:00:00:00:07"
 
 kubernetes:  # the API server is away: these edits show that the file's own addresses notice nothing
-- {of: source cloud-provider, at: sources.cloud-provider, start: &login {kubeconfig: $kubeconfig}, edits: {<<: [*api, *pools, *class], entries: false}}
-- {of: agent cloud-provider, at: agents.cloud-provider, start: *login, edits: {<<: [*api, *pools, *class], entries: false}}
+- {of: source cloud-provider, at: sources.cloud-provider, start: &login {kubeconfig: $kubeconfig}, edits: {<<: [*api, *pools, *class], entries: false, annotate: true}}
+- {of: agent cloud-provider, at: agents.cloud-provider, start: *login, edits: {<<: [*api, *pools, *class], entries: false, annotate: true}}
 - {of: source starboard, at: sources.starboard, start: *login, edits: *starboard}
 - {of: agent starboard, at: agents.starboard, start: *login, edits: *starboard}
 - of: agent dhcp
@@ -539,7 +540,14 @@ kubernetes:  # the API server is away: these edits show that the file's own addr
   edits:
     <<: [*api, *class]
     namespaces: [shop]
-    balance: kubevip
+    prefixLengths.ipv4: 24
+    prefixLengths.ipv6: 64
+    followLocalPods: false
+    writeHolder: true
+    share.addresses: [192.0.2.200]
+    share.group: web
+    share.reservedPorts: [7443]
+    balance & share: [kubevip, null]
     proxy: tcp
     addresses: [198.51.100.0/24]
     onlyAllocated: true

@@ -79,6 +79,9 @@ def classes() -> dict[str, type[Any]]:
                 found["key of `announcers.bgp.peers[]`"] = PeerConfig
                 found["key of `announcers.bgp.peers[].bfd`"] = BfdConfig
                 found["key of `virtualIPs[].announce[].bgp`"] = provider.options
+            elif provider.options is not None and kind is Kind.ANNOUNCER:
+                found[f"`{section}.{name}`: key"] = provider.config
+                found[f"key of `virtualIPs[].announce[].{name}`"] = provider.options
             elif provider.options is not None:
                 found[f"key of `{section}.{name}`"] = provider.config
                 found[f"key of `loadBalancers[].{name}`"] = provider.options
