@@ -239,7 +239,7 @@ def test_datagram_in_fragments_reaches_its_backend(version):
     assert play(act) == "a"
 
 
-def test_clients_are_served_when_a_flood_fills_the_map(monkeypatch):
+def test_clients_are_served_when_a_flood_fills_the_flows(monkeypatch):
     monkeypatch.setattr(rules, "MOST_FLOWS", 100)
 
     async def act(at, proxy):

@@ -30,7 +30,7 @@ ORIGINAL = "original"
 #: An expression that accepts the packet if the table is a loaded copy. It ends its rule.
 ACCEPT_IN_A_COPY = nft.verdict(nft.JUMP, ORIGINAL)
 
-_KEY_BYTE_ORDER, _KEY_TYPEOF, _DATA_TYPEOF, _HOST_ORDER = 0, 3, 4, 1
+_KEY_BYTE_ORDER, _DATA_BYTE_ORDER, _KEY_TYPEOF, _DATA_TYPEOF, _HOST_ORDER = 0, 1, 3, 4, 1
 _PAYLOAD, _META, _CONCATENATION, _NUMGEN = 7, 9, 13, 23  # nft's enum expr_types
 _identities = count(1)  # the kernel wants a number for each new set of a transaction
 
@@ -57,6 +57,11 @@ def typeof(keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
     """Describe a map by expressions, four at most on each side. A drawn number has no type that nft could name."""
     value = values[0] if len(values) == 1 else _typeof(_CONCATENATION, *values)
     return attribute(13, _item(_KEY_TYPEOF, _typeof(_CONCATENATION, *keys)) + _item(_DATA_TYPEOF, value))
+
+
+def of_marks() -> bytes:
+    """Describe a map whose values are marks; without this nft lists their bytes in the wrong order."""
+    return attribute(13, _item(_DATA_BYTE_ORDER, _HOST_ORDER))
 
 
 def add_set(

@@ -217,13 +217,6 @@ def _put(word: int, value: bytes) -> bytes:
     return expression("immediate", number(1, _WORD_0 + word), nested(2, attribute(1, value)))
 
 
-def change_set(operation: int, name: str, milliseconds: int = 0, value_word: int | None = None) -> bytes:
-    """Do as `nftables_sets.change_set`, for the key from word 0 on; in a map with the value in `value_word`."""
-    more = b"" if value_word is None else number(5, _WORD_0 + value_word)
-    more += attribute(6, struct.pack("!Q", milliseconds)) if milliseconds else b""
-    return expression("dynset", text(1, name), number(3, operation), number(4, _WORD_0), more)
-
-
 def words(*fields: bytes) -> bytes:
     """Return a key or a value of several fields."""
     return b"".join(field + bytes(-len(field) % 4) for field in fields)

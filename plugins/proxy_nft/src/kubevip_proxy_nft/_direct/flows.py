@@ -1,6 +1,6 @@
 """Follows the flows of direct return: counts them, ends those without a backend, and copies them between nodes.
 
-A holder writes its flows as notes (`kubevip.Notes`), and each standby keeps its map equal to them. So a connection
+A holder writes its flows as notes (`kubevip.Notes`), and each standby keeps its own equal to them. So a connection
 keeps its backend through a takeover, although the backends have changed since it began.
 """
 
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from anyio import CapacityLimiter, Event, move_on_after
 
-from kubevip import Latest, Notes, in_background
+from kubevip import Latest, Notes, in_background, in_turns
 from kubevip_proxy_nft._kernel.counters import Counted
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS
 from kubevip_proxy_nft._rules.direct import listener_of, split_flow
@@ -90,7 +90,7 @@ class Flows:
             with move_on_after(max(ROUND_SECONDS, ROUND_PAUSE * last.seconds) if self.owners or last.own else None):
                 await self._wake.wait()
             self._wake, asked = Event(), self._asked
-            wishes = {key: owner.state_wish() for key, owner in self.owners.items()}
+            wishes = {key: it.state_wish() async for key, it in in_turns(tuple(self.owners.items()))}
             for table in self._tables.values():
                 await table.settle()  # or a tickled client would meet its old backend again
             repaired = sum(table.repairs.value for table in self._tables.values())
@@ -104,7 +104,7 @@ class Flows:
                     repairs = repaired
                 self._notes.write(TOPIC, last.own)
                 await self._tell(last.ended, ())
-                for key, owner in tuple(self.owners.items()):
+                async for key, owner in in_turns(tuple(self.owners.items())):
                     owner.count(last.counts.get(key, {}))
             self._done.set(asked)
 
@@ -119,7 +119,7 @@ class Flows:
             missing = [it for it in (heard | lost) - present if len(it) == _FLOW_BYTES[version]]
             for flow in chain(present, lost.intersection(missing)):
                 wish = wishes.get(key := listener_of(flow))
-                if table.has_inherited(key):  # after an upgrade its listener has yet to come
+                if wish is None and table.has_listener(key):  # it is new, or still the previous version's
                     continue
                 if wish is None or flow[-4:] not in wish.numbers:
                     gone.append(flow)

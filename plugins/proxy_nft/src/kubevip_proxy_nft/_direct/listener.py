@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, current_time, move_on_after, sleep
-from attrs import evolve, field, frozen
+from attrs import frozen
 
 from kubevip.errors import ProxyError
 from kubevip_proxy_nft._direct.flows import Wish
 from kubevip_proxy_nft._endings import POLL_SECONDS, read_backends
 from kubevip_proxy_nft._rules import direct as rules
 from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener
-from kubevip_proxy_nft._turns import order_by_client
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from kubevip import Backend, IPAddress, Listener, ListenerHealth
+    from kubevip import Backend, Listener, ListenerHealth
     from kubevip_dataplane.pool import Traffic, WorkerPool
     from kubevip_proxy_nft._direct.flows import Flows
     from kubevip_proxy_nft._direct.probes import Probes
@@ -33,18 +30,14 @@ if TYPE_CHECKING:
 #: A node goes on writing the flows of an address that has left for so long, until the next holder has written them.
 LINGER_SECONDS = 10.0
 
-_order = lru_cache(maxsize=64)(order_by_client)  # it takes a millisecond, and many addresses share their backends
-
 
 @frozen
 class DirectReturn:
-    """What the listeners with direct return share."""
+    """The parts that the listeners with direct return share."""
 
     tables: Mapping[int, DirectTable]
     flows: Flows
     probes: Probes
-    backends: defaultdict[IPAddress, dict[object, set[bytes]]] = field(factory=lambda: defaultdict(dict))
-    """Those of each listener, by its address."""
 
 
 class DirectListener(KernelListener):
@@ -66,7 +59,8 @@ class DirectListener(KernelListener):
     ) -> None:
         if listener.address is None:
             raise ProxyError(f"load balancer {listener.name!r}: direct return needs virtual IPs in bindTo")
-        super().__init__(shared.tables[listener.address.version], pool, listener, report, is_bound=True)
+        self._direct = shared.tables[listener.address.version]
+        super().__init__(self._direct, pool, listener, report, is_bound=True)
         self._shared, self._address = shared, listener.address
         self._kept = read_backends(before)  # the backends whose connections go on
         self._ends_at: dict[End, float] = {}  # of those among them that are not configured any more
@@ -81,8 +75,9 @@ class DirectListener(KernelListener):
 
     def enter(self) -> None:
         """Begin the checks, and queue the rules for the kernel."""
+        if not self._shared.flows.owners:
+            self._shared.flows.hurry()
         self._shared.flows.owners[self.key] = self
-        self._shared.flows.hurry()
         super().enter()
 
     async def close(self) -> None:
@@ -106,7 +101,8 @@ class DirectListener(KernelListener):
                     await sleep(POLL_SECONDS)
             self._kept = {}
             self._table.remove(self.key, self)
-            self._put_errors()
+            self._direct.leave_pool(self)
+            self._direct.copy_errors(self._address.packed, self, set())
             with move_on_after(SETTLE_SECONDS if self._is_listening else 0):
                 await flows.settle()
         if flows.owners.get(self.key) is self:
@@ -165,23 +161,9 @@ class DirectListener(KernelListener):
 
     def _put(self, targets: Sequence[Target]) -> None:
         kept = {address for address, _ in self._kept}
-        balanced = evolve(self._balanced, targets=tuple(it for it in targets if it.address in kept))
-        elements = rules.elements_of(balanced, _order(balanced.targets), kept, is_leaving=self._is_leaving)
-        self._table.put(self.key, self, elements)
-        self._put_errors()
-
-    def _put_errors(self) -> None:
-        """Let the backends of all listeners at this address get its errors of ICMP."""
-        shared, packed = self._shared, self._address.packed
-        by_listener = shared.backends[self._address]
-        by_listener[self] = {address.packed for address, _ in self._kept}
-        if not self._kept:
-            del by_listener[self]
-        if backends := set[bytes]().union(*by_listener.values()):
-            self._table.put(packed, shared, rules.elements_for_errors(packed, backends))
-        else:
-            del shared.backends[self._address]
-            self._table.remove(packed, shared)
+        pool = self._direct.use_pool(self, tuple(it for it in targets if it.address in kept))
+        self._direct.put(self.key, self, rules.elements_of(self._balanced, pool, kept, is_leaving=self._is_leaving))
+        self._direct.copy_errors(self._address.packed, self, {address.packed for address in kept})
 
     def _find_problem(self) -> tuple[str, bool]:
         problem = self._table.problem.value

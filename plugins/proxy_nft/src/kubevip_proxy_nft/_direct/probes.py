@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CapacityLimiter, Event, sleep
 from attrs import define
 
-from kubevip import in_background
+from kubevip import in_background, in_turns
 from kubevip_netfilter.devices import find_route
 from kubevip_netfilter.segments import RST, SYN, RawSender, segment
 from kubevip_netfilter.translation import words
@@ -116,10 +116,11 @@ class Probes:
                 log.debug("backends cannot be probed: %s", error)
                 continue
             is_in_time = time.monotonic() - began < ANSWER_SECONDS and not self.problem  # or answers have expired
+            is_new = before != self.problem
             changed = {it for it in due if _record(results[it], answers.get(it, ""), number, is_in_time=is_in_time)}
-            for notify, probes in tuple(self._wanted.items()):
-                if before != self.problem or not changed.isdisjoint(probes):
-                    notify()
+            concerned = [it for it, own in self._wanted.items() if is_new or not changed.isdisjoint(own)]
+            async for notify in in_turns(concerned):
+                notify()
 
     def _send(self, probes: Sequence[Probe]) -> dict[Probe, str]:
         """Send the probes; return the answers of those that need not be sent."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections import defaultdict
 from contextlib import closing, suppress
+from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import translation as to
@@ -15,11 +17,13 @@ from kubevip_proxy_nft._kernel.kept_table import KeptTable
 from kubevip_proxy_nft._rules import direct as rules
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS
 from kubevip_proxy_nft._rules.table import TransactionDraft
+from kubevip_proxy_nft._turns import order_by_client
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from kubevip_netfilter.nftables import Change
+    from kubevip_proxy_nft._rules.balanced import Target
 
 _LOOPBACK = {4: socket.inet_aton("127.0.0.1"), 6: bytes(15) + b"\1"}
 
@@ -33,6 +37,47 @@ class DirectTable(KeptTable):
     def __init__(self, name: str, version: int) -> None:
         super().__init__(name, to.FAMILIES[version].protocol)
         self.version, self._rules = version, rules.DirectRules(version)
+        self._pools: dict[bytes, tuple[tuple[Target, ...], set[object]]] = {}  # targets and listeners, by number
+        self._pool_of: dict[object, bytes] = {}
+        self._backends: defaultdict[bytes, dict[object, set[bytes]]] = defaultdict(dict)  # by address and listener
+
+    def use_pool(self, owner: object, targets: tuple[Target, ...]) -> bytes:
+        """Queue the turns of `targets`, unless another listener has the same; return the number of their pool.
+
+        The number follows from the targets, so that the next version finds the same pool.
+        """
+        pool = blake2b(repr(targets).encode(), digest_size=4).digest()
+        while pool in self._pools and self._pools[pool][0] != targets:
+            pool = blake2b(pool, digest_size=4).digest()
+        if self._pool_of.get(owner) != pool:
+            self.leave_pool(owner)
+            if pool not in self._pools:
+                self.put(b"p" + pool, self, rules.elements_of_pool(pool, targets, order_by_client(targets)))
+            self._pools.setdefault(pool, (targets, set()))[1].add(owner)
+            self._pool_of[owner] = pool
+        return pool
+
+    def leave_pool(self, owner: object) -> None:
+        """Undo `use_pool`; a pool goes with its last listener."""
+        if (pool := self._pool_of.pop(owner, None)) is not None:
+            self._pools[pool][1].remove(owner)
+            if not self._pools[pool][1]:
+                del self._pools[pool]
+                self.remove(b"p" + pool, self)
+
+    def copy_errors(self, address: bytes, owner: object, backends: set[bytes]) -> None:
+        """Let `backends` of a listener get the errors of ICMP for its address, beside those of other listeners."""
+        by_listener = self._backends[address]
+        by_listener[owner] = backends
+        if not backends:
+            del by_listener[owner]
+        if by_listener:
+            self.put(
+                b"e" + address, self, rules.elements_for_errors(address, set[bytes]().union(*by_listener.values()))
+            )
+        else:
+            del self._backends[address]
+            self.remove(b"e" + address, self)
 
     @property
     def probe_sequence(self) -> int:
@@ -49,7 +94,7 @@ class DirectTable(KeptTable):
         }
 
     def change_flows(self, flows: Iterable[bytes], *, is_added: bool) -> None:
-        """Add or delete flows, by orders. A flow that is there keeps its backend."""
+        """Add or delete flows, by orders."""
         with closing(RawSender(self._secret[:4])) as sender:
             for flow in flows:
                 ends, datagram = rules.order(flow, self._secret, is_added=is_added)

@@ -43,7 +43,8 @@ ADOPTION_SECONDS = 30.0
 #: Of the table's sets and chains. A version goes on only with a table of its own layout.
 LAYOUT = 1
 
-#: Where a listener is: its key, of transport, address and port. An address alone stands for all its listeners.
+#: Where a listener is: its key, of transport, address and port.
+#: Elements that listeners share have a place of their own, which is one byte longer than whole words.
 Place = bytes
 Wanted = dict[str, "Elements"]
 
@@ -78,7 +79,7 @@ class KeptTable(ABC):
     @property
     def listeners(self) -> int:
         """How many listeners there are."""
-        return sum(len(place) not in (4, 16) for place in self._wanted)
+        return sum(not _is_shared(place) for place in self._wanted)
 
     def put(self, place: Place, owner: object, elements: Wanted) -> None:
         """Queue `elements` for the listener at `place`; they replace the previous owner's."""
@@ -128,6 +129,10 @@ class KeptTable(ABC):
         self._secret = bytes.fromhex(described["secret"])
         self._is_installed = True
         self._wake.set()
+
+    def has_listener(self, place: Place) -> bool:
+        """Return whether there is a listener at `place`, of this version or of the previous one."""
+        return place in self._wanted
 
     def has_inherited(self, place: Place) -> bool:
         """Return whether the listener at `place` is still that of the previous version."""
@@ -237,7 +242,8 @@ class KeptTable(ABC):
     def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
         if not self._is_installed:
             self._present, self._chains = {}, set()
-        left = list(due.items())
+        # Last goes first: shared elements come before their listeners, and go after them.
+        left = sorted(due.items(), key=lambda it: (bool(it[1]), _is_shared(it[0]) == bool(it[1])))
         while left or not self._is_installed:
             draft, done = self._draft(), list[tuple[Place, Wanted]]()
             while left and (not done or draft.size < MOST_ELEMENTS):
@@ -260,6 +266,10 @@ class KeptTable(ABC):
         except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it anew
             self._is_installed = False
             raise
+
+
+def _is_shared(place: Place) -> bool:
+    return len(place) % 4 == 1
 
 
 def explain(error: OSError) -> str:

@@ -1,25 +1,28 @@
 """The tables for direct return, of the families ip and ip6: only these have `dup`, which sends a packet to a neighbour.
 
     map listeners    transport, address and port of a listener -> the chain that handles its packets
-    map backends     the same, and a turn -> the number of a backend; all nodes fill it alike
-    map addresses    the same, and a number -> the address of each backend whose connections go on
+    map pools        the same -> the number of its pool; listeners with the same targets share one
+    map backends     a pool and a turn -> the number of a backend; all nodes fill it alike
+    map addresses    a listener and such a number -> the address of each backend whose connections go on
     set connections  the same: counts new connections
+    map members      a listener and a count from 0 -> the number of each of these backends
     set sources_tcp  address, port, and ranges of clients: the only clients that are let in, if any
-    map flows_tcp    address and port of a listener and of a client -> the number of their backend
-    map closed       the same, for a minute after the client's FIN or RST
+    set flows_tcp    address and port of a listener and of a client, and the number of their backend
+    set closed       the same, for a minute after the client's FIN or RST
     map errors       an address -> the chain that copies an error of ICMP to all backends of the address
     map everybody    the same, and a count from 0 -> the address of a backend
     sets accepted, refused    the answers to probes
 
 A packet goes to the backend of its flow. Without a flow, as on a node that has just got the address, a hash of the
 client chooses the turn, and every node comes to the same backend. So flows matter only after the backends have changed.
-A full map loses no more than that.
+A full set loses no more than that.
 
 The rules come after the fence and before connection tracking. They act wherever the address is on the machine. A node
 that is a backend itself tells a packet that another node passed on by its TTL, so no packet is passed on twice.
 
-nft(8) has to list and load every rule, and cannot use the result of a map in a key. So the number of the backend goes
-through the packet's mark, which is cleared before the packet leaves.
+nft(8) has to list and load every rule. It cannot use the result of a map in a key, so the number of the backend goes
+through the packet's mark, which is cleared before the packet leaves. Version 1.0.6 aborts at a rule that writes to a
+map with keys as long as those of IPv6. So flows are sets, and the rules try the backend of the hash first, then each.
 """
 
 from __future__ import annotations
@@ -43,13 +46,13 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
     from ipaddress import IPv4Address, IPv6Address
 
-    from kubevip_proxy_nft._rules.balanced import Balanced
+    from kubevip_proxy_nft._rules.balanced import Balanced, Target
     from kubevip_proxy_nft._rules.table import Elements
 
 #: After the fence and the reassembly of fragments (-400), before the table raw and connection tracking.
 PRIORITY = -350
 TURNS = 256
-#: The size of each map of flows. Programs that list the ruleset need a second for so many.
+#: The size of each set of flows. Programs that list the ruleset need a second for so many.
 MOST_FLOWS = 65_536
 #: Packets are passed on with this TTL. Hosts begin with 64, 128 or 255, so no client's packet comes with one near it.
 PASSED_HOPS, _LEAST_PASSED_HOPS = 190, 160
@@ -65,7 +68,6 @@ _HOPS_AT = {4: 8, 6: 7}
 _ERRORS = {4: (b"\x01", b"\x03", b"\x03"), 6: (b"\x3a", b"\x01", b"\x02")}
 _ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
 _PASS = nft.verdict(nft.JUMP, "pass")
-_LAST = 15  # the last word of the registers, which no key reaches
 
 
 def number_of(backend: IPv4Address | IPv6Address) -> bytes:
@@ -79,24 +81,30 @@ def probe_sequence(secret: bytes) -> int:
 
 
 def elements_of(
-    balanced: Balanced, turns: Sequence[int], kept: Collection[IPv4Address | IPv6Address], *, is_leaving: bool
+    balanced: Balanced, pool: bytes, kept: Collection[IPv4Address | IPv6Address], *, is_leaving: bool
 ) -> dict[str, Elements]:
     """Return the elements of each set that a listener needs.
 
-    :param turns: says which of its targets each turn has.
+    :param pool: the number of the pool that has its targets.
     :param kept: the backends whose connections go on, its targets among them.
     """
     key, transport = key_of(balanced), TRANSPORT_NAMES[balanced.transport]
     draws = "leaving" if is_leaving else "waiting" if balanced.is_waiting else balanced.draws
-    numbers = [number_of(target.address) for target in balanced.targets]
     addresses = {key + number_of(it): it.packed for it in kept}
     return {
-        "listeners": {key: f"direct_{transport}_{draws}_{'some' if balanced.sources else 'all'}"},
-        "backends": {key + struct.pack("=I", turn): numbers[index] for turn, index in enumerate(turns)},
+        "listeners": {key: f"direct_{transport}_{draws}_{'some' if balanced.sources else 'all'}_{_round_up(kept)}"},
+        "members": {key + struct.pack("=I", count): it for count, it in enumerate(sorted(map(number_of, kept)))},
+        "pools": {key: pool},
         "addresses": addresses,
         "connections": dict.fromkeys(addresses),
         f"sources_{transport}": sources_of(balanced, balanced.versions[0]),
     }
+
+
+def elements_of_pool(pool: bytes, targets: Sequence[Target], turns: Sequence[int]) -> dict[str, Elements]:
+    """Return the elements of a pool. `turns` says which of the targets each turn has."""
+    numbers = [number_of(target.address) for target in targets]
+    return {"backends": {pool + struct.pack("=I", turn): numbers[index] for turn, index in enumerate(turns)}}
 
 
 def elements_for_errors(address: bytes, backends: Collection[bytes]) -> dict[str, Elements]:
@@ -105,9 +113,14 @@ def elements_for_errors(address: bytes, backends: Collection[bytes]) -> dict[str
     Only the quoted packet names the connection, and nft(8) cannot load a rule that looks it up. So all get a copy.
     """
     return {
-        "errors": {address: f"errors_{1 << (len(backends) - 1).bit_length()}"},
+        "errors": {address: f"errors_{_round_up(backends)}"},
         "everybody": {address + struct.pack("=I", count): it for count, it in enumerate(sorted(backends))},
     }
+
+
+def _round_up(backends: Collection[object]) -> int:
+    """Return for how many backends a chain has rules: a power of two, so that few chains are enough."""
+    return 1 << max(len(backends) - 1, 0).bit_length()
 
 
 def order(flow: bytes, secret: bytes, *, is_added: bool) -> tuple[bytes, bytes]:
@@ -132,10 +145,10 @@ def listener_of(flow: bytes) -> bytes:
 
 
 def read_flows(elements: bytes, transport: int, version: int) -> Iterator[bytes]:
-    """Yield each listed element of a map of flows: a byte for the transport, the key, and the backend's number."""
-    at, end = 0, 12 + 2 * (to.FAMILIES[version].size + 4)
+    """Yield each listed element of a set of flows: a byte for the transport, and the key."""
+    at, end = 0, 12 + 2 * (to.FAMILIES[version].size + 4) + 4
     while at < len(elements):
-        yield b"%c%b%b" % (transport, elements[at + 12 : at + end], elements[at + end + 8 : at + end + 12])
+        yield b"%c%b" % (transport, elements[at + 12 : at + end])
         at += struct.unpack_from("=H", elements, at)[0]
 
 
@@ -147,6 +160,7 @@ class DirectRules:
         self._listener_words = 2 + self._family.words
         self._listener = to.load_meta(0, nft.META_L4PROTO) + self._load_end(1, is_client=False)
         self._flow = self._load_end(0, is_client=False) + self._load_end(1 + self._family.words, is_client=True)
+        self._flow += to.load_meta(2 + 2 * self._family.words, nft.META_MARK)
         self._backend = self._listener + to.load_meta(self._listener_words, nft.META_MARK)
 
     def install(self, table: str, secret: bytes) -> list[Change]:
@@ -157,6 +171,7 @@ class DirectRules:
         for name, rules, hooked in (
             ("pass", [self._backend + self._dup("addresses") + _DROP], b""),
             ("close", [self._change(sets.UPDATE, "closed"), self._change(sets.DELETE, "flows_tcp"), _PASS], b""),
+            *((f"follow_{it}", self._follow_flow(it), b"") for it in TRANSPORTS),
             ("orders", self._rules_for_orders(), b""),
             ("take_orders", [takes], nft.hook("filter", _OUTPUT, PRIORITY)),
             ("prerouting", self._rules_of_arrivals(secret), nft.hook("filter", _PREROUTING, PRIORITY)),
@@ -173,15 +188,22 @@ class DirectRules:
             key = address + to.load_meta(self._family.words, nft.META_MARK)
             copies = (to.put_mark(count) + key + self._dup("everybody") for count in range(int(parts[0])))
             return [*rules, *self._pass_once(), *copies, to.put_mark(0)]
-        transport, draws, clients = parts
+        transport, draws, clients, count = parts
         refuse = _is(transport) + to.reject(is_tcp=transport == "tcp", version=self._version)
         if clients == "some":
             client = to.load_payload(1 + self._family.words, nft.NETWORK, self._family.source, self._family.size)
             rules.append(self._load_end(0, is_client=False) + client + to.is_not_in(f"sources_{transport}") + refuse)
-        rules += [*self._pass_once(), *self._follow_flow(transport)]
+        follow, choose = nft.verdict(nft.JUMP, f"follow_{transport}"), self._choose(by_source=draws == "source")
+        rules += [*self._pass_once(), choose + follow]
+        rules += (to.put_mark(it) + self._backend + to.mark_by("members") + follow for it in range(int(count)))
+        rules.append(to.put_mark(0))
         if draws == "leaving":  # a successor may want new clients
             return rules
-        return [*rules, _DROP] if draws == "waiting" else [*rules, *self._choose(transport, draws), refuse]
+        if draws == "waiting":
+            return [*rules, _DROP]
+        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it.
+        begins = b"".join(self._change(sets.UPDATE, f"flows_{transport}", it) for it in (0, _FIRST_MS))
+        return [*rules, choose + self._backend + to.is_in("connections") + begins, _PASS, refuse]
 
     def _rules_of_arrivals(self, secret: bytes) -> Iterator[bytes]:
         family = self._family
@@ -193,7 +215,7 @@ class DirectRules:
         answers = nft.load(nft.TRANSPORT, 8, 4) + nft.equals(struct.pack("!I", probe_sequence(secret) + 1))
         key = self._load_end(0, is_client=True) + to.load_payload(1 + family.words, nft.TRANSPORT, 2, 2)
         for name, flag in (("accepted", _SYN), ("refused", _RST)):
-            yield _has_flags(flag, flag) + answers + key + to.change_set(sets.UPDATE, name) + _DROP
+            yield _has_flags(flag, flag) + answers + key + sets.change_set(sets.UPDATE, name) + _DROP
 
     def _pass_once(self) -> list[bytes]:
         """Return the rules that leave a packet to this machine if a node has passed it on, and mark any other so."""
@@ -202,28 +224,23 @@ class DirectRules:
         return [was_passed + _ACCEPT, to.put_hops(self._version, hops)]
 
     def _follow_flow(self, transport: str) -> Iterator[bytes]:
-        """Yield the rules that pass a packet to the backend of its flow, unless there is none or it is gone."""
+        """Yield the rules that pass a packet to the backend of its mark, if its flow leads there."""
         flows = f"flows_{transport}"
         if transport == "tcp":  # a SYN begins another connection from the same port
-            yield _has_flags(_SYN, _SYN) + self._change(sets.DELETE, flows) + self._change(sets.DELETE, "closed")
-            ends = _has_flags(_FIN | _RST, None)
-            yield ends + self._flow + to.mark_by(flows) + nft.verdict(nft.JUMP, "close")
+            forget = self._change(sets.DELETE, flows) + self._change(sets.DELETE, "closed")
+            yield _has_flags(_SYN, _SYN) + forget + nft.verdict(nft.RETURN)
+            yield _has_flags(_FIN | _RST, None) + self._flow + to.is_in(flows) + nft.verdict(nft.JUMP, "close")
         for name in (flows, "closed") if transport == "tcp" else (flows,):
-            yield self._flow + to.mark_by(name) + self._change(sets.UPDATE, name) + _PASS
+            yield self._flow + to.is_in(name) + self._change(sets.UPDATE, name) + _PASS
 
-    def _choose(self, transport: str, draws: str) -> Iterator[bytes]:
-        """Yield the rules that choose a backend by the client, and begin a flow."""
-        family, word, flows = self._family, self._listener_words, f"flows_{transport}"
-        client = self._load_end(word + 1, is_client=True)
-        length = family.size + 4
-        if draws == "source":
-            client, length = to.load_payload(word + 1, nft.NETWORK, family.source, family.size), family.size
-        turn = client + to.digest(word, word + 1, length, TURNS, SEED)
-        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it.
-        begins = self._change(sets.UPDATE, flows) + self._change(sets.UPDATE, flows, _FIRST_MS)
-        yield self._change(sets.DELETE, flows) + to.put_mark(0)
-        yield self._listener + turn + to.mark_by("backends") + self._backend + to.is_in("connections") + begins
-        yield _PASS
+    def _choose(self, *, by_source: bool) -> bytes:
+        """Mark the packet with the backend that the hash of its client chooses; end the rule if there is none."""
+        family = self._family
+        client, length = self._load_end(2, is_client=True), family.size + 4
+        if by_source:
+            client, length = to.load_payload(2, nft.NETWORK, family.source, family.size), family.size
+        pool = self._listener + to.mark_by("pools") + to.load_meta(0, nft.META_MARK)
+        return pool + client + to.digest(1, 2, length, TURNS, SEED) + to.mark_by("backends")
 
     def _rules_for_orders(self) -> Iterator[bytes]:
         yield ACCEPT_IN_A_COPY
@@ -240,8 +257,8 @@ class DirectRules:
         return address + to.load_payload(word + family.words, nft.TRANSPORT, 0 if is_client else 2, 2)
 
     def _change(self, operation: int, name: str, milliseconds: int = 0) -> bytes:
-        """Change the element of the packet's flow in a map; a new one gets the mark as its value."""
-        return self._flow + to.load_meta(_LAST, nft.META_MARK) + to.change_set(operation, name, milliseconds, _LAST)
+        """Change the element of a set for the packet's flow to the backend of its mark."""
+        return self._flow + sets.change_set(operation, name, milliseconds)
 
     def _dup(self, name: str) -> bytes:
         """Send a copy without a mark to the address that a map has for the loaded key; end the rule without one."""
@@ -251,16 +268,18 @@ class DirectRules:
         """Yield name, type and length of the keys, flags and further attributes of each set."""
         address, port, mark = (self._family.kind, self._family.size), (_PORT, 2), (nft.TYPE_MARK, 4)
         listener, chain = [(_PROTOCOL, 1), address, port], (nft.TYPE_VERDICT, 0)
-        turn = [sets.OF_TRANSPORT, sets.OF_ADDRESS[self._version], sets.OF_PORT, sets.OF_NUMBER]
+        turn = [sets.OF_MARK, sets.OF_NUMBER]
         yield _set("listeners", listener, chain)
-        yield _set("backends", [*listener, (_NUMBER, 4)], mark, more=sets.typeof(turn, [sets.OF_MARK]))
+        yield _set("pools", listener, mark, more=sets.of_marks())
+        yield _set("backends", [mark, (_NUMBER, 4)], mark, more=sets.typeof(turn, [sets.OF_MARK]))
         yield _set("addresses", [*listener, mark], address)
+        yield _set("members", [*listener, mark], mark, more=sets.of_marks())
         yield _set("connections", [*listener, mark], more=to.counts())
         yield _set("errors", [address], chain)
         yield _set("everybody", [address, mark], address)
         for name, milliseconds in (*((f"flows_{it}", ms) for it, ms in _FLOW_MS.items()), ("closed", _CLOSED_MS)):
             more = sets.lasting(milliseconds) + sets.holding(MOST_FLOWS)
-            yield _set(name, [address, port, address, port], mark, sets.DYNAMIC, more)
+            yield _set(name, [address, port, address, port, mark], None, sets.DYNAMIC, more)
         for name in ("accepted", "refused"):
             more = sets.lasting(int(ANSWER_SECONDS * 1000)) + sets.holding(MOST_FLOWS)
             yield _set(name, [address, port, port], None, sets.DYNAMIC, more)
