@@ -11,13 +11,30 @@ import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, ignore, listener, play, run, say, scene, until, who
+from tests.plugins.proxy_nft.kernels import (
+    PORT,
+    VIPS,
+    ask,
+    ignore,
+    listener,
+    play,
+    run,
+    say,
+    say_soon,
+    scene,
+    until,
+    who,
+)
 
 from kubevip import BackendCheck, Duration, Handover
 from kubevip._plugins.machine import read_machine
+from kubevip.errors import ProxyError
 from kubevip.testing import make_host, make_tenure
+from kubevip_announce_arp._fence.fence import Fence
+from kubevip_announce_arp._fence.tables import key_of, table_name
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
 from kubevip_netfilter.segments import SYN, RawSender, segment
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 from kubevip_proxy_nft._direct.listener import DirectListener
@@ -254,6 +271,34 @@ def test_clients_are_served_when_a_flood_fills_the_flows(monkeypatch):
             return who([*kept.values()]).keys() == {"a", "b"} and {it: say(it) for it in kept} == kept
 
     assert play(act)
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_node_passes_nothing_on_behind_a_closed_fence(version):
+    async def act(at, proxy):
+        async with proxy.serve(direct("udp", version, at.return_directly("a", version)), ignore):
+            await until_used(at, "udp", version, "a")
+            with at.connect("udp", version) as client:
+                before, fence = say(client)[0], Fence(WriterSocket(table_name("test")))
+                fence.install()
+                fence.add([("web", key_of(VIPS[version]))])
+                return before, say_soon(client)
+
+    assert play(act) == ["a", ""]
+
+
+def test_kernel_without_dup_refuses_only_direct_return(monkeypatch):
+    monkeypatch.setattr(rules.to, "duplicate", lambda word: rules.nft.expression("missing"))
+
+    async def act(at, proxy):
+        with pytest.raises(ProxyError, match=r"the kernel cannot return directly .* nft_dup_ipv4"):
+            async with proxy.serve(direct("tcp", 4, at.return_directly("a")), ignore):
+                pass
+        await until(lambda: proxy.status()["problem"], "")
+        async with proxy.serve(listener("udp", 4, at.backend("b")), ignore):
+            return ask(at, "udp", 4)[0]
+
+    assert play(act) == "b"
 
 
 def with_proxies(act, tmp_path: Path):

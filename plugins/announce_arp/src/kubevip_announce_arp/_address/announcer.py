@@ -232,12 +232,12 @@ class AddressAnnouncer:
             if self._conflict_probe is not None:
                 self._conflict_probe.record_announcement(vip.address)
             self._reconciler.enter(held, report)
-            self._note_raised(held)
+            self._clients.note_raised(vip.address, tenure)
             was_entered = True
             yield
         finally:
             with CancelScope(shield=True):  # bounded: by a second, without a fence by the address's lifetime
-                await self.lost.end_leaving()
+                await self.lost.end_leaving(self._reconciler.holds)
                 await self._reconciler.withdraw(held)
             if held.problem:  # it is fenced, and its lifetime runs out
                 _logger.error("not withdrawn vip=%s address=%s: %s", vip.name, vip.address, held.problem)
@@ -289,12 +289,8 @@ class AddressAnnouncer:
             if held.problem:
                 self._reconciler.abandon(held.vip)
             else:
-                self._note_raised(held)
+                self._clients.note_raised(held.vip.address, held.tenure)
         return [held.vip.name for held in batch if not held.problem]
-
-    def _note_raised(self, held: Held) -> None:
-        self.lost.leaving.discard(held.vip.address)
-        self._clients.note_raised(held.vip.address, held.tenure)
 
     async def _raise_alone(self, held: Held) -> None:
         """Raise a batch of one address; again, for a while, when it came too late and this node leads on.
@@ -335,9 +331,10 @@ class AddressAnnouncer:
         fence they are taken off now.
         """
         given = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}  # any other may come back
-        if given:
-            self.lost.leaving.update(it for it, tenure in self._reconciler.list_held().items() if tenure in given)
-        return await self._reconciler.silence(tenures)
+        leaving = self._reconciler.list_held(given) if given else ()
+        is_silent = await self._reconciler.silence(tenures)
+        self.lost.leaving.extend(leaving)
+        return is_silent
 
     async def _ask_network(
         self, vip: VirtualIP, tenure: Tenure, device: Device, report: Callable[[Health], None]

@@ -45,7 +45,7 @@ class ClientList:
 
     def __init__(self, notes: Notes, held: Callable[[], Iterable[IPAddress]], has_ipvs: Callable[[], bool]) -> None:
         self._notes, self._held, self._has_ipvs = notes, held, has_ipvs
-        self._raised: dict[bytes, Tenure] = {}  # the addresses whose first tickles are due
+        self._raised: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
         self._told: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
         self._has_raised, self._limiter = Event(), CapacityLimiter(1)
 
@@ -54,10 +54,9 @@ class ClientList:
         return sum(len(topics.get(TOPIC, ())) for topics in self._notes.heard.values())
 
     def note_raised(self, address: IPAddress, tenure: Tenure) -> None:
-        """Tickle the listed clients of an address soon, once for each tenure."""
-        if self._notes.heard and address.packed not in self._told.setdefault(tenure, set()):
-            self._told[tenure].add(address.packed)
-            self._raised[address.packed] = tenure
+        """Tickle the listed clients of an address soon, once for each tenure. Cheap: a takeover calls it."""
+        if self._notes.heard:
+            self._raised.append((address, tenure))
             self._has_raised.set()
 
     async def run(self) -> None:
@@ -67,8 +66,12 @@ class ClientList:
             while True:
                 await self._has_raised.wait()
                 await sleep(FIRST_SECONDS)
-                raised, self._raised, self._has_raised = self._raised, {}, Event()
-                tg.start_soon(self._tell, raised)
+                noted, self._raised, self._has_raised = self._raised, [], Event()
+                raised = {it.packed: tenure for it, tenure in noted if it.packed not in self._told.get(tenure, ())}
+                for address, tenure in raised.items():
+                    self._told.setdefault(tenure, set()).add(address)
+                if raised:
+                    tg.start_soon(self._tell, raised)
 
     async def _keep_listing(self) -> None:
         limiter, took, listed = CapacityLimiter(1), 0.0, frozenset[bytes]()

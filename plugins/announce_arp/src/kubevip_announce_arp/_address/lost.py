@@ -50,7 +50,7 @@ class LostAddresses:
         self._devices, self._is_ours = devices, is_ours
         self._up: set[IPAddress] = set()
         self._lost = dict.fromkeys(left, current_time() + GRACE_SECONDS)
-        self.leaving: set[IPAddress] = set()
+        self.leaving: list[IPAddress] = []
         """The addresses that are silent, still on their devices, and given to another node."""
         self._changed, self._limiter, self._ending = Event(), CapacityLimiter(1), Lock(fast_acquire=True)
         self._is_able = True
@@ -71,10 +71,10 @@ class LostAddresses:
         finally:
             stop_listening()
 
-    async def end_leaving(self) -> None:
+    async def end_leaving(self, is_back: Callable[[IPAddress], bool]) -> None:
         """End the connections of all addresses that are `leaving`. Call it before any of them is taken off. Bounded."""
         async with self._ending:
-            leaving, self.leaving = self.leaving, set()
+            leaving, self.leaving = {it for it in self.leaving if not is_back(it)}, []
             await self._end(self._without_others(leaving))
 
     async def end_all(self) -> None:

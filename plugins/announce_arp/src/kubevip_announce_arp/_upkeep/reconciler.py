@@ -62,7 +62,7 @@ from kubevip_announce_arp._upkeep.turns import Plan, Turns
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Sequence
 
     from kubevip import Health, IPAddress, Tenure, VirtualIP
     from kubevip_announce_arp._netlink.devices import Devices
@@ -141,9 +141,9 @@ class AddressReconciler:
         """Return whether an address is RAISING, UP or MISSING."""
         return address in self._held
 
-    def list_held(self) -> dict[IPAddress, Tenure]:
-        """Return the tenure of each address that is RAISING, UP or MISSING."""
-        return {address: held.tenure for address, held in self._held.items()}
+    def list_held(self, tenures: Container[Tenure] | None = None) -> list[IPAddress]:
+        """Return the addresses that are RAISING, UP or MISSING; in some tenures, or in any."""
+        return [address for address, held in self._held.items() if tenures is None or held.tenure in tenures]
 
     def find_raising(self, address: IPAddress) -> Held | None:
         """Return the address if a batch has raised it, and its task has not come yet."""

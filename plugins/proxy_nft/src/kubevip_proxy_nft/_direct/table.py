@@ -20,9 +20,10 @@ from kubevip_proxy_nft._rules.table import TransactionDraft
 from kubevip_proxy_nft._turns import order_by_client
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip_netfilter.nftables import Change
+    from kubevip_proxy_nft._kernel.kept_table import Place, Wanted
     from kubevip_proxy_nft._rules.balanced import Target
 
 _LOOPBACK = {4: socket.inet_aton("127.0.0.1"), 6: bytes(15) + b"\1"}
@@ -111,6 +112,10 @@ class DirectTable(KeptTable):
     def _read(self, name: str) -> list[bytes]:
         with NftablesSocket() as netlink:
             return netlink.elements(self._family, self.name, name)
+
+    def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
+        if self._is_installed or any(due.values()):  # without listeners a kernel that lacks `dup` is no problem
+            super()._carry_out(due)
 
     def _draft(self) -> TransactionDraft:
         return TransactionDraft(self.name, self._chains, self._family, self._rules.rules_of)
