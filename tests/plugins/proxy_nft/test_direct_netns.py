@@ -172,6 +172,23 @@ def test_status_names_a_backend_that_lacks_the_address(protocol, version):
     play(act)
 
 
+def test_backend_with_a_full_queue_keeps_its_connections():
+    """It ignores every SYN, but it is there."""
+
+    async def act(at, proxy):
+        a = evolve(at.return_directly("a"), port=6000)
+        with at.backends["a"].entered():
+            server = socket.create_server(("", 6000), backlog=1)
+        async with proxy.serve(evolve(direct("tcp", 4, a), port=6000), ignore):
+            await until(lambda: {it.answer for it in proxy._direct.probes._results.values()}, {"accepted"})
+            with at.client.entered():
+                _queued = [server, *(socket.create_connection((a.address, 6000), 30) for _ in range(2))]
+            results = proxy._direct.probes._results
+            await until(lambda: {(it.answer, it.silences) for it in results.values()}, {("reached", 0)})
+
+    play(act)
+
+
 def test_status_names_each_backend_that_cannot_return():
     async def act(at, proxy):
         with at.backends["a"].entered():

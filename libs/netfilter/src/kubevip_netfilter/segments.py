@@ -49,8 +49,8 @@ def packet(ends: bytes, transport: int, body: bytes, hops: int = 64) -> bytes:
 
 
 def segment(ends: bytes, flags: int, sequence: int = 0, hops: int = 64) -> bytes:
-    """Return a packet with a segment of TCP without data."""
-    fields = ends[-4:], sequence, 0, 5 << 4, flags, 0
+    """Return a packet with a segment of TCP without data; it acknowledges its own `sequence`."""
+    fields = ends[-4:], sequence, sequence, 5 << 4, flags, 0
     summed = int.from_bytes(ends[:-4] + _TCP_HEADER.pack(*fields, 0, 0), "big") + _TCP_HEADER.size + socket.IPPROTO_TCP
     return packet(ends, socket.IPPROTO_TCP, _TCP_HEADER.pack(*fields, -summed % 0xFFFF, 0), hops)  # RFC 1071
 

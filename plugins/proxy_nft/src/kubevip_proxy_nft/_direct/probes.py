@@ -3,6 +3,8 @@
 A probe is a SYN for the virtual IP that is sent to the backend as a next hop, and then a reset. The answer comes from
 the virtual IP, which the node's own stack would drop, so the table records it. A second probe goes to the backend's own
 address, and tells a missing virtual IP from a silent machine. A backend of UDP gets the same probes, and refuses them.
+
+A server whose queue is full ignores a SYN, and must keep its connections. So an ACK comes first, which gets a reset.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import struct
 import time
 from contextlib import closing
 from functools import partial
+from heapq import nsmallest
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -20,9 +23,9 @@ from attrs import define
 
 from kubevip import in_background, in_turns
 from kubevip_netfilter.devices import find_route
-from kubevip_netfilter.segments import RST, SYN, RawSender, segment
+from kubevip_netfilter.segments import ACK, RST, SYN, RawSender, segment
 from kubevip_netfilter.translation import words
-from kubevip_proxy_nft._rules.direct import ANSWER_SECONDS, PASSED_HOPS
+from kubevip_proxy_nft._rules.direct import ANSWER_SECONDS, ANSWERS, PASSED_HOPS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -33,8 +36,8 @@ log = logging.getLogger("kubevip.nft")
 
 #: A round of probes waits so long for the answers, and then rests for so long.
 WAIT_SECONDS, REST_SECONDS = 0.5, 0.6
-#: With more probes than these, they take turns. So many take about 1 % of a processor.
-PROBES_PER_ROUND = 200
+#: With more paths than these, they take turns.
+PROBES_PER_ROUND = 100
 #: So many probes in a row have to go unanswered.
 FALL = 3
 #: Each probe of a round has a source port of its own, from this one on: below those that Linux gives to clients.
@@ -53,7 +56,7 @@ class Verdict(NamedTuple):
 
 @define
 class _Result:
-    answer: str = ""  # the last one: "accepted", "refused", or "routed" for a backend that is no neighbour
+    answer: str = ""  # the last one: one of `ANSWERS`, or "routed" for a backend that is no neighbour
     silences: int = 0  # since then
     asked_in: int = -1  # the number of the round
 
@@ -103,8 +106,7 @@ class Probes:
             self._results = results = {
                 it: results.get(it) or _Result() for ours in self._wanted.values() for it in ours
             }
-            due = sorted(results, key=lambda it: (not 0 < results[it].silences < FALL, results[it].asked_in))
-            due, began, before = due[:PROBES_PER_ROUND], time.monotonic(), self.problem
+            due, began, before = _choose(results), time.monotonic(), self.problem
             try:
                 answers = await in_background(partial(self._send, due), limiter)
                 await sleep(WAIT_SECONDS)
@@ -136,8 +138,8 @@ class Probes:
                     continue
                 ends = route.source + address + struct.pack("!HH", own_port, port)
                 sequence = self._table_for(address).probe_sequence
-                sender.send(segment(ends, SYN, sequence, PASSED_HOPS), backend)
-                sender.send(segment(ends, RST, sequence + 1, PASSED_HOPS), backend)
+                for flags in (ACK, SYN, RST):
+                    sender.send(segment(ends, flags, sequence + (flags == RST), PASSED_HOPS), backend)
         return answers
 
     def _read(self, probes: Sequence[Probe]) -> dict[Probe, str]:
@@ -146,11 +148,18 @@ class Probes:
             for own_port, probe in enumerate(probes, _FIRST_PORT)
         }
         tables = {self._table_for(address) for address, _, _ in probes}
-        found = ((key, name) for it in tables for name in ("refused", "accepted") for key in it.read_answers(name))
+        found = ((key, name) for it in tables for name in ANSWERS for key in it.read_answers(name))
         return {keys[key]: name for key, name in found if key in keys}
 
     def _table_for(self, address: bytes) -> DirectTable:
         return self._tables[4 if len(address) == 4 else 6]
+
+
+def _choose(results: Mapping[Probe, _Result]) -> list[Probe]:
+    """Return the probes of a round: doubtful paths first, then those that have waited longest; and their backends."""
+    paths = (it for it in results if it[0] != it[2])
+    due = nsmallest(PROBES_PER_ROUND, paths, lambda it: (not 0 < results[it].silences < FALL, results[it].asked_in))
+    return [*due, *{(backend, port, backend) for _, port, backend in due}]
 
 
 def _record(result: _Result, answer: str, number: int, *, is_in_time: bool) -> bool:

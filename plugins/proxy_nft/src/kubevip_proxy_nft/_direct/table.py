@@ -106,7 +106,7 @@ class DirectTable(KeptTable):
         return ((key, packets) for it in self._read("connections") for key, packets, _ in to.counts_of(it))
 
     def read_answers(self, name: str) -> set[bytes]:
-        """Return the keys of the set `accepted` or `refused`."""
+        """Return the keys of one of the sets for answers to probes."""
         return {key for elements in self._read(name) for key in keys_of(elements)}
 
     def _read(self, name: str) -> list[bytes]:

@@ -11,7 +11,7 @@
     set closed       the same, for a minute after the client's FIN or RST
     map errors       an address -> the chain that copies an error of ICMP to all backends of the address
     map everybody    the same, and a count from 0 -> the address of a backend
-    sets accepted, refused    the answers to probes
+    sets reached, refused, accepted    the answers to probes
 
 A packet goes to the backend of its flow. Without a flow, as on a node that has just got the address, a hash of the
 client chooses the turn, and every node comes to the same backend. So flows matter only after the backends have changed.
@@ -58,7 +58,8 @@ MOST_FLOWS = 65_536
 PASSED_HOPS, _LEAST_PASSED_HOPS = 190, 160
 #: How long a flow outlives its last packet, by transport; its first packet; and the client's FIN or RST.
 _FLOW_MS, _FIRST_MS, _CLOSED_MS = {"tcp": 3_600_000, "udp": 120_000}, 5_000, 60_000
-ANSWER_SECONDS = 1.0
+#: The sets for answers to probes: a reset for the ACK, a reset for the SYN, a SYN-ACK. A later one says more.
+ANSWERS, ANSWER_SECONDS = ("reached", "refused", "accepted"), 1.0
 
 _FIN, _SYN, _RST, _ACK = 0x01, 0x02, 0x04, 0x10
 _PREROUTING, _OUTPUT = 0, 3
@@ -212,9 +213,10 @@ class DirectRules:
         icmp, first, last = _ERRORS[self._version]
         is_error = nft.meta_is(nft.META_L4PROTO, icmp) + nft.load(nft.TRANSPORT, 0, 1) + nft.is_between(first, last)
         yield is_error + nft.load(nft.NETWORK, family.destination, family.size) + nft.goes_by("errors")
-        answers = nft.load(nft.TRANSPORT, 8, 4) + nft.equals(struct.pack("!I", probe_sequence(secret) + 1))
+        sequence = probe_sequence(secret)
         key = self._load_end(0, is_client=True) + to.load_payload(1 + family.words, nft.TRANSPORT, 2, 2)
-        for name, flag in (("accepted", _SYN), ("refused", _RST)):
+        for name, (flag, at, more) in zip(ANSWERS, ((_RST, 4, 0), (_RST, 8, 1), (_SYN, 8, 1)), strict=True):
+            answers = nft.load(nft.TRANSPORT, at, 4) + nft.equals(struct.pack("!I", sequence + more))
             yield _has_flags(flag, flag) + answers + key + sets.change_set(sets.UPDATE, name) + _DROP
 
     def _pass_once(self) -> list[bytes]:
@@ -280,7 +282,7 @@ class DirectRules:
         for name, milliseconds in (*((f"flows_{it}", ms) for it, ms in _FLOW_MS.items()), ("closed", _CLOSED_MS)):
             more = sets.lasting(milliseconds) + sets.holding(MOST_FLOWS)
             yield _set(name, [address, port, address, port, mark], None, sets.DYNAMIC, more)
-        for name in ("accepted", "refused"):
+        for name in ANSWERS:
             more = sets.lasting(int(ANSWER_SECONDS * 1000)) + sets.holding(MOST_FLOWS)
             yield _set(name, [address, port, port], None, sets.DYNAMIC, more)
         for transport in TRANSPORTS:
