@@ -67,9 +67,11 @@ def reason(cluster, name):
 
 
 @asynccontextmanager
-async def providing(cluster, *, seed=1, api=None, settle=10, **config):
+async def providing(cluster, *, seed=1, api=None, settle=10, status=None, **config):
     """Run a cloud provider; it has handled the existing Services when the block begins."""
-    agent = CloudProvider(api or cluster.api(), CloudProviderConfig(**config), node="n1", rng=Random(seed))
+    agent = CloudProvider(
+        api or cluster.api(), CloudProviderConfig(**config), node="n1", rng=Random(seed), status=status
+    )
     reports = []
     async with create_task_group() as tg:
         tg.start_soon(agent.run, reports.append)

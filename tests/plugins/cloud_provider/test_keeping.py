@@ -110,6 +110,21 @@ async def test_provider_writes_no_annotation_that_users_write():
     ]
 
 
+async def test_provider_annotates_until_kube_vip_has_left():
+    cluster, detail = cluster_with(cidr_global=POOL), {"waits_for_kube_vip": True}
+    put_service(cluster, "shop/web")
+
+    async def status():
+        return {"services": [{"kind": "source", "provider": "k8s", "detail": detail}]}
+
+    async with providing(cluster, status=status, settle=60):
+        assert service(cluster, "shop/web")["metadata"]["annotations"] == {ADDRESSES: "192.168.0.200"}
+        detail["waits_for_kube_vip"] = False
+        await sleep(60)
+        assert not service(cluster, "shop/web")["metadata"].get("annotations")
+        assert addresses(cluster, "shop/web") == "192.168.0.200"
+
+
 def test_field_that_an_earlier_release_wrote_is_no_request():
     def asked(*managers):
         fields = [{"manager": it, "fieldsV1": {"f:spec": {"f:loadBalancerIP": {}}}} for it in managers]

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
     from random import Random
 
+    from anyio import CancelScope
+
     from kubevip import Problem
     from kubevip_cloud_provider._allocation.allocator import Outcome
     from kubevip_cloud_provider._config import CloudProviderConfig
@@ -38,6 +40,9 @@ GATHER_SECONDS = 0.02
 CATCH_UP_SECONDS = 1.0
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
 HEALTH_SECONDS = 1.0
+
+#: How often to look whether this process has taken over the announcing from a kube-vip.
+KUBE_VIP_SECONDS = 10.0
 
 
 class CloudProvider:
@@ -107,15 +112,25 @@ class CloudProvider:
         if self._config.annotate is not None or self._status is None:
             return bool(self._config.annotate)
         services = fields.objects(await self._status(), "services")
-        return not any((it.get("kind"), it.get("provider")) == ("source", "k8s") for it in services)
+        sources = [it for it in services if (it.get("kind"), it.get("provider")) == ("source", "k8s")]
+        # One that has no detail has not opened yet, and cannot know.
+        return all(fields.inner(it, "detail").get("waits_for_kube_vip", not it.get("detail")) for it in sources)
+
+    async def _end_with_kube_vip(self, serving: CancelScope) -> None:
+        """Cancel `serving` when the annotations are no longer needed: this process announces the Services now."""
+        while await self._annotates():
+            await sleep(KUBE_VIP_SECONDS)
+        serving.cancel()
 
     async def _serve(self, allocator: Allocator) -> str:
-        """Give addresses until another cloud provider has done so; return the reason."""
+        """Give addresses until all Services have to be read anew; return the reason."""
         view = self._view = View(self._api, self._config, allocator, self._rng)
         lists = Lists(self._api, view, allocator)
         self._retries, self._postponed = Retries(self._rng), {}
-        why = ""
+        why = "no kube-vip needs its annotations any more"
         async with create_task_group() as tg:
+            if self._services.annotates and self._config.annotate is None:
+                tg.start_soon(self._end_with_kube_vip, tg.cancel_scope)
             tg.start_soon(view.run)
             tg.start_soon(self._retries.run, partial(self._write_again, lists))
             tg.start_soon(self._catch_up, view, lists, allocator)

@@ -103,6 +103,12 @@ class FormerLeases:
         return all(it.synced.value or it.refusal.value for it in self.reflectors)
 
     @property
+    def may_be_kube_vips(self) -> bool:
+        """Whether the addresses wait for the common Lease, and a kube-vip holds that, or may."""
+        lease = self._leases[self._base.name]
+        return not self.may_hold(None) and (not self.is_known or (bool(lease.holder) and not lease.is_of_kubevip))
+
+    @property
     def problem(self) -> str:
         """Why addresses are not held here yet; "" if they may be."""
         waiting = [(name, it.holder) for name, it in self._leases.items() if not self._is_clear(name)]

@@ -206,6 +206,7 @@ class ServicesSource:
             "problems": [*filter(None, own), *self._publication.problems(old)],
             "api": api,
             "unready": "" if self._publication.snapshots else api or "has not read the Services yet",
+            "waits_for_kube_vip": self._former is not None and self._former.may_be_kube_vips,
             "drained": self._drain.reason.value,
             "events_dropped": self._event_writer.dropped,
         }
