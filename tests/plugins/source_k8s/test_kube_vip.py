@@ -9,7 +9,7 @@ from anyio import fail_after, sleep
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip import Snapshot
+from kubevip import Health, Level, Snapshot
 from kubevip._contract.snapshot import VipStatus
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.pools import ingress_addresses
@@ -129,7 +129,34 @@ async def test_port_filter_gets_the_ports_of_all_sharers():
         cluster_with(service(), service("www", ports=port(81)), unfiltered), only_service_ports=True
     ) as source:
         await source.until(lambda: sorted(source.addresses) == [A, B])
+        source.hold(A, B)
+        await sleep(5)
         assert section(source, "port-filter")["open"] == {A: ["tcp/80", "tcp/81", "udp/68"]}
+
+
+@pytest.mark.parametrize(
+    ("is_shown", "level", "is_filtered"),
+    [(False, Level.GOOD, False), (True, Level.GOOD, True), (True, Level.FAILED, False)],
+)
+async def test_port_filter_spares_an_address_that_may_be_anothers(is_shown, level, is_filtered):
+    """A Service that asks for the control plane's address must not close the port of the API."""
+    asking = service() | {"status": {"loadBalancer": {"ingress": [{"ip": A}] * is_shown}}}
+    async with following(cluster_with(asking), only_service_ports=True) as source:
+        await source.until_addresses(A)
+        standing = VipStatus(name=A, address=ip_address(A), group="services", health=Health(level=level))
+        source.status.set(Snapshot(vips=[standing]))
+        await sleep(5)
+        assert bool(section(source, "port-filter")["open"]) == is_filtered
+
+
+async def test_service_with_unread_ports_shares_no_held_address():
+    listed = [{"name": f"p{it}", "port": it, "protocol": "TCP"} for it in (*range(7000, 7100), 6443)]
+    cluster = cluster_with(service(ports=listed))
+    async with following(cluster, share=Share(addresses=(ip_address(A),))) as source:
+        source.hold(leads=True)
+        await sleep(5)
+        assert "fewer than 100 ports" in source.source.status()["problems"][0]
+        assert not ingress_addresses(stored(cluster))
 
 
 async def test_port_filter_closes_node_ports_of_given_addresses():
@@ -140,6 +167,8 @@ async def test_port_filter_closes_node_ports_of_given_addresses():
         it["status"] = {"conditions": [{"type": "kubevip.io/Allocated", "status": "True", "message": address}]}
     async with following(cluster_with(*both), only_service_ports=True, only_allocated=True) as source:
         await source.until(lambda: sorted(source.addresses) == [A, B])
+        source.hold(A, B)
+        await sleep(5)
         assert section(source, "port-filter")["beforeNat"] == [A]
 
 

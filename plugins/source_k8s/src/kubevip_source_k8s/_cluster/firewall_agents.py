@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from anyio import create_task_group
 
-from kubevip import Latest, Snapshot
+from kubevip import Latest, Level, Snapshot
 from kubevip_k8s import NODES, Reflector
 from kubevip_source_k8s._objects.firewall import (
     cluster_networks,
@@ -15,10 +15,10 @@ from kubevip_source_k8s._objects.firewall import (
     pod_networks_of,
     with_agent,
 )
-from kubevip_source_k8s._objects.service import MOST_PORTS
+from kubevip_source_k8s._objects.request import MOST_PORTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from random import Random
 
     from kubevip import Desired, IPAddress
@@ -43,6 +43,8 @@ class FirewallAgents:
         self._egress: dict[Key, Egress] = {}
         self._is_needed = Latest(False)
         self._held: dict[str, IPAddress] = {}
+        self._usable: dict[str, IPAddress] = {}  # the virtual IPs that are held here, or could be
+        self._filtered: set[IPAddress] = set()
         self._cluster: list[str] | None = None  # until the Nodes are listed
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
@@ -54,22 +56,35 @@ class FirewallAgents:
             self._is_needed.set(True)
 
     async def run(self, status: Latest[Snapshot]) -> None:
-        """Follow the Nodes and the held addresses from the first Service with egress on, until cancelled."""
-        await self._is_needed.wait_until(bool)
+        """Follow this node's addresses while an agent needs them, until cancelled."""
         async with create_task_group() as tg:
-            tg.start_soon(self._nodes.run, self._on_nodes)
+            tg.start_soon(self._follow_nodes)
+            await self._is_needed.wait_until(lambda is_needed: is_needed or self._config.only_service_ports)
             seen = Snapshot()
             while True:
-                snapshot, before = status.value, dict(self._held)
-                for name, vip in snapshot.vips_since(seen).items():
-                    if vip is not None and vip.is_held:
-                        self._held[name] = vip.address
-                    else:
-                        self._held.pop(name, None)
-                if self._held != before:
+                snapshot = status.value
+                if self._note_vips(snapshot, seen):
                     self._on_change()
                 seen = snapshot
                 await status.wait_for_change(snapshot)
+
+    async def _follow_nodes(self) -> None:
+        await self._is_needed.wait_until(bool)
+        await self._nodes.run(self._on_nodes)
+
+    def _note_vips(self, snapshot: Snapshot, seen: Snapshot) -> bool:
+        """Note the virtual IPs that have changed; return whether that may change the section of an agent."""
+        is_moved = is_refiltered = False
+        for name, vip in snapshot.vips_since(seen).items():
+            held, usable = self._held.pop(name, None), self._usable.pop(name, None)
+            if vip is not None and vip.is_held:
+                self._held[name] = vip.address
+                is_refiltered |= held is None and vip.address not in self._filtered
+            if vip is not None and (vip.is_held or vip.health.level is not Level.FAILED):
+                self._usable[name] = vip.address
+            is_moved |= self._held.get(name) != held
+            is_refiltered |= self._usable.get(name) != usable
+        return (is_moved and bool(self._egress)) or (is_refiltered and self._config.only_service_ports)
 
     def complete(self, translation: Translation) -> Desired:
         """Return the snapshot of a translation, with the agents."""
@@ -82,9 +97,9 @@ class FirewallAgents:
                 rules += egress_rules(egress, held, self._translator.local_endpoints(key))
             desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
         if self._config.only_service_ports:
-            ports = open_ports((self._translator.request(key), addresses) for key, addresses in granted.items())
-            for address in self._translator.held_elsewhere:  # its holder has ports of its own
-                ports.pop(str(address), None)
+            requests = [(self._translator.request(key), addresses) for key, addresses in granted.items()]
+            self._filtered = self._find_filtered(request for request, _ in requests)
+            ports = open_ports((it, [each for each in own if each in self._filtered]) for it, own in requests)
             section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
             if self._config.only_allocated:  # else a Service of another program may have ports at the same address
                 # A request lists only the first ports, and kube-proxy translates the others.
@@ -92,6 +107,15 @@ class FirewallAgents:
                 section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
             desired = with_agent(desired, "port-filter", section)
         return desired
+
+    def _find_filtered(self, requests: Iterable[AddressRequest]) -> set[IPAddress]:
+        """Return the addresses that are held here, and those that could be and that a holder has put into a status.
+
+        A Service may ask for an address that is another's, such as the control plane's. Its ports must stay open.
+        """
+        shown = {address for it in requests for address in it.shown}
+        found = {*self._held.values(), *shown.intersection(self._usable.values())}
+        return found - self._translator.held_elsewhere
 
     def _on_nodes(self, changes: object) -> None:
         of_nodes = (network for networks in self._nodes.objects.values() for network in networks)

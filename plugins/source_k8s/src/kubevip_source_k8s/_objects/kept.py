@@ -19,7 +19,8 @@ from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, REQUEST_ANNOT
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
-from kubevip_source_k8s._objects.service import MOST_PORTS, PREFIX, SOURCES_ANNOTATION
+from kubevip_source_k8s._objects.request import MOST_PORTS
+from kubevip_source_k8s._objects.service import PREFIX, SOURCES_ANNOTATION
 from kubevip_source_k8s._objects.status import WRITTEN
 
 if TYPE_CHECKING:

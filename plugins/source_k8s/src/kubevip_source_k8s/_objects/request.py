@@ -23,6 +23,9 @@ _PROXIES = {"tcp": "tcp", "udp": "nft"}
 
 Network = IPv4Network | IPv6Network
 
+#: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
+MOST_PORTS = 100
+
 
 def balancers_of(
     request: AddressRequest, addresses: Sequence[IPAddress], endpoints: Sequence[Endpoint], proxy: str

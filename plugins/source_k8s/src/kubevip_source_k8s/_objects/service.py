@@ -36,7 +36,7 @@ from kubevip_k8s.pools import (
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.firewall import EGRESS, EGRESS_ANNOTATIONS, read_egress
-from kubevip_source_k8s._objects.request import AddressRequest, places_of, read_address
+from kubevip_source_k8s._objects.request import MOST_PORTS, AddressRequest, places_of, read_address
 from kubevip_source_k8s._objects.status import is_marked
 
 if TYPE_CHECKING:
@@ -70,8 +70,6 @@ MOST_WARNINGS = 16
 
 #: More addresses than a dual-stack Service can use are a mistake.
 MOST_ADDRESSES = 16
-#: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
-MOST_PORTS = 100
 _PROTOCOLS = ("TCP", "UDP")
 
 _NO_ADDRESS = (

@@ -19,7 +19,7 @@ from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, a
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
-from kubevip_source_k8s._objects.request import balancers_of
+from kubevip_source_k8s._objects.request import MOST_PORTS, balancers_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -377,7 +377,10 @@ class Translator:
         placing: AddressRequest | None = None
         for key in claims:
             request = self._requests[key]
-            if why := of_node or request.why_not_share(address, first, taken, placing):
+            why = of_node or request.why_not_share(address, first, taken, placing)
+            if address in self.held_elsewhere and len(request.ports) >= MOST_PORTS:  # an unread one may be reserved
+                why = why or f"only a Service with fewer than {MOST_PORTS} ports may share it"
+            if why:
                 refused[key] = request.places.problem(f"{address}: {why}")
                 continue
             sharers.append(key)
