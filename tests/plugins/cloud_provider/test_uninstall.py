@@ -1,6 +1,7 @@
 """kubevip's fields in others' objects, as the real API server records their writers; `kubevip uninstall`."""
 
 import json
+from datetime import UTC, datetime
 from random import Random
 
 import pytest
@@ -13,7 +14,8 @@ from kubevip_cloud_provider._cluster.agent import CloudProvider
 from kubevip_cloud_provider._config import CloudProviderConfig
 from kubevip_cloud_provider._removal.traces import STATUS_WRITTEN
 from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, SERVICES, open_api
-from kubevip_k8s.pools import ALLOCATED
+from kubevip_k8s.leases import micro_time
+from kubevip_k8s.pools import ALLOCATED, LEASED, OF_NODES
 from kubevip_source_k8s._objects.status import WRITTEN
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.slow]
@@ -154,3 +156,30 @@ def test_uninstall_refuses_while_kubevip_is_installed(server, capsys):
     server.ask("DELETE", f"{path}/kubevip:a")
     assert (status, "ClusterRole kubevip:a is still there" in line) == (1, True)
     assert get(server, "web")["metadata"]["finalizers"] == [FINALIZER]
+
+
+def test_uninstall_refuses_while_a_manager_renews_its_lease(server, capsys):
+    spec = {"holderIdentity": "n1", "leaseDurationSeconds": 3600, "renewTime": micro_time(datetime.now(UTC))}
+    server.ask("POST", LEASES.path("default") + AS_KUBEVIP, {"metadata": {"name": "plndr-svcs-lock"}, "spec": spec})
+    status, (line,) = uninstall(server, capsys)
+    server.ask("DELETE", LEASES.path("default", "plndr-svcs-lock"))
+    assert (status, "Lease default/plndr-svcs-lock is held by a kubevip" in line) == (1, True)
+
+
+def test_uninstall_leaves_a_lease_of_dhcp_to_kube_vip(server, capsys):
+    put_served(server, "web", annotations={ADDRESSES: "0.0.0.0"})
+    web, lease = get(server, "web"), {"address": ADDRESS, "hardwareAddress": "02:00:00:00:00:07"}
+    web["metadata"]["annotations"]["kube-vip.io/vipHost"] = "n1"
+    web["status"]["conditions"] = [
+        OTHER_CONDITION | {"type": it, "message": json.dumps(lease)} for it in (LEASED, OF_NODES)
+    ]
+    server.ask("PUT", SERVICES.path("shop", "web", "status") + AS_KUBEVIP, web)
+    assert uninstall(server, capsys, "--keep-addresses")[0] == 0
+    web = get(server, "web")
+    assert "conditions" not in web["status"]
+    assert web["metadata"]["annotations"] == {
+        ADDRESSES: "0.0.0.0",
+        INTERFACE: "eth1",
+        "kube-vip.io/hwaddr": "02:00:00:00:00:07",
+        "kube-vip.io/requestedIP": ADDRESS,
+    }

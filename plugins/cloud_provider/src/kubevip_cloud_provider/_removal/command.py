@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from anyio import run
@@ -107,6 +108,12 @@ class Removal:
                 raise KubevipError(
                     f"{_name(resource, found[0])} is still there; first delete kubevip's manifest or chart, and wait "
                     "until its Pods have ended"
+                )
+        for lease in await self._list(LEASES):
+            if traces.is_renewed(lease, datetime.now(UTC)):
+                raise KubevipError(
+                    f"{_name(LEASES, lease)} is held by a kubevip; first stop or replace its Pods, and wait until the "
+                    "Lease has run out"
                 )
 
     async def _list(self, resource: Resource, **query: str) -> list[JsonObject]:

@@ -5,6 +5,9 @@ Each patch names the version that it was made from. Fields that a user or anothe
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from kubevip_cloud_provider._allocation import entries
@@ -17,10 +20,10 @@ from kubevip_cloud_provider._allocation.claim import (
     show_addresses,
     written_by_kubevip,
 )
-from kubevip_k8s.fields import inner, objects, text, texts, version_of
+from kubevip_k8s.fields import inner, number, objects, text, texts, version_of
 from kubevip_k8s.leases import RAFT_HOLDER, SCOPE_LABEL
 from kubevip_k8s.options import POOL_INTERFACE
-from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, find_request, ingress_addresses
+from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, condition_of, find_request, ingress_addresses
 
 if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
@@ -29,6 +32,10 @@ if TYPE_CHECKING:
 STATUS_WRITTEN = "kubevip.io/status-written"
 #: The Leases that the manifests for Services name, in any namespace.
 _LEASES = ("plndr-svcs-lock", "plunder-lock", "kubevip-cloud-provider")
+_CONDITIONS = (ALLOCATED, IN_USE, LEASED, OF_NODES)
+_HOLDER = "kube-vip.io/vipHost"
+#: kube-vip's annotations for a lease of DHCP, by the keys of the condition `LEASED`.
+_OF_A_LEASE = {"hardwareAddress": "kube-vip.io/hwaddr", "address": "kube-vip.io/requestedIP"}
 
 
 def spec_patch(service: JsonObject) -> JsonObject | None:
@@ -55,7 +62,10 @@ def _metadata_changes(service: JsonObject, *, keeps_addresses: bool) -> JsonObje
     written = written_by_kubevip(metadata)
     own = (STATUS_WRITTEN, POOL_INTERFACE, *(() if keeps_addresses else written))
     annotations: dict[str, str | None] = {name: None for name in own if name in inner(metadata, "annotations")}
+    if _managers(service, "f:metadata", "f:annotations", f"f:{_HOLDER}") == {MANAGER}:
+        annotations[_HOLDER] = None
     if keeps_addresses:
+        annotations |= _annotations_of_lease(service)
         if _is_status_ours(service) and not find_request(service)[1]:
             annotations[ADDRESSES] = show_addresses(ingress_addresses(service))
         if (device := text(metadata, "annotations", POOL_INTERFACE)) and not text(metadata, "annotations", INTERFACE):
@@ -67,10 +77,18 @@ def _metadata_changes(service: JsonObject, *, keeps_addresses: bool) -> JsonObje
     return changes
 
 
+def _annotations_of_lease(service: JsonObject) -> dict[str, str]:
+    """Return the annotations by which kube-vip asks a DHCP server for the same address again."""
+    with suppress(ValueError, RecursionError):
+        lease = json.loads(text(condition_of(service, LEASED), "message"))
+        return {name: value for key, name in _OF_A_LEASE.items() if (value := text(lease, key))}
+    return {}
+
+
 def _status_changes(service: JsonObject, *, keeps_addresses: bool) -> JsonObject:
     status: dict[str, object] = {}
     conditions = objects(service, "status", "conditions")
-    if len(others := [it for it in conditions if it.get("type") not in (ALLOCATED, IN_USE, LEASED)]) < len(conditions):
+    if len(others := [it for it in conditions if it.get("type") not in _CONDITIONS]) < len(conditions):
         status["conditions"] = others or None
     if _is_status_ours(service):
         # Without an ipMode kube-proxy balances the address again.
@@ -94,6 +112,19 @@ def is_left_lease(lease: JsonObject) -> bool:
     return is_for_services and _managers(lease, "f:spec", "f:holderIdentity") == {MANAGER}
 
 
+def is_renewed(lease: JsonObject, now: datetime) -> bool:
+    """Return whether a kubevip still elects by a Lease for Services, as `kubevip manager` does in others' manifests."""
+    is_for_one_service = text(lease, "metadata", "name").startswith("kubevip-")
+    is_ours = is_left_lease(lease) or (is_for_one_service and is_all_ours(lease))
+    if not is_ours or text(lease, "spec", "holderIdentity") in ("", RAFT_HOLDER):
+        return False
+    try:
+        renewed = datetime.fromisoformat(text(lease, "spec", "renewTime"))
+    except ValueError:
+        return False
+    return (now - renewed).total_seconds() < number(lease, "spec", "leaseDurationSeconds")
+
+
 def list_patch(config_map: JsonObject) -> JsonObject | None:
     """Return the merge patch that takes kubevip's entries out of a namespace's list; None if it wrote none."""
     if _managers(config_map, "f:data", f"f:{entries.KEY}") != {MANAGER}:
@@ -107,6 +138,6 @@ def is_all_ours(found: JsonObject) -> bool:
     return {it.get("manager") for it in objects(found, "metadata", "managedFields")} == {MANAGER}
 
 
-def _managers(found: JsonObject, part: str, name: str) -> set[object]:
+def _managers(found: JsonObject, *path: str) -> set[object]:
     managed = objects(found, "metadata", "managedFields")
-    return {it.get("manager") for it in managed if name in inner(it, "fieldsV1", part)}
+    return {it.get("manager") for it in managed if path[-1] in inner(it, "fieldsV1", *path[:-1])}
