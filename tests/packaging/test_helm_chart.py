@@ -140,6 +140,9 @@ def test_other_values_reach_the_pod_and_its_configuration(chart):
         ({"pool": {"global": "10.0.0.0/29"}}, "pool"),
         ({"pools": {"global": "lan"}}, "global"),
         ({"pools": {"global": "10.0.0.0/29", "shop": "10.0.1.1-10.0.1.9"}}, "pools.shop"),
+        *(({"pools": {"global": it}}, "global") for it in ("10.0.0.300/29", "10.0.0.0/47", "10.0.0.1-300.0.0.2")),
+        ({"metallb": "false"}, "metallb"),
+        ({"bgp": {"asn": 65001, "peers": [{"adress": "10.0.0.1", "asn": 65000}]}}, "address"),
         ({"vip": "api.example"}, "vip"),
         ({"bgp": {"asn": 65001}}, "peers"),
         ({"image": {"repository": "kubevip"}}, "repository"),  # a node would ask Docker Hub for it
