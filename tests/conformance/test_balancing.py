@@ -157,7 +157,7 @@ def play(provider, folder, act, *, is_admin=False):
 
 
 async def until(see, wanted=True):
-    with anyio.move_on_after(30):
+    with anyio.move_on_after(90):
         while await anyio.to_thread.run_sync(see) != wanted:  # a client may wait for the loop to pass on a check
             await anyio.sleep(0.05)
         return

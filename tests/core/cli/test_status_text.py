@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip import BackendHealth, Health, Level, ListenerHealth
+from kubevip import BackendHealth, Health, Level, ListenerHealth, __version__
 from kubevip._cli.main import main
 from kubevip._cli.status import degraded, render, show, unready
 from kubevip._contract.desired import Backend
@@ -138,8 +138,8 @@ def healthy() -> dict[str, Any]:
 
 
 # The page that fixes the format, word for word.
-EXPECTED = """\
-n2  kubevip 0.1.0  up 3d 4h  config 5f0c1a9e since 10:15:02  fence nft
+EXPECTED = f"""\
+n2  kubevip {__version__}  up 3d 4h  config 5f0c1a9e since 10:15:02  fence nft
 last configuration refused 10:20:11: config.yaml:23: loadBalancers[0].port: expected an integer 1-65535, got 70000
 ELECTION  LEADER  TERM  QUORUM  LEASE LEFT
 raft      n1      7     3/3     -
@@ -222,7 +222,7 @@ def test_status_is_not_degraded_when_all_is_well() -> None:
 
 def test_status_has_no_tables_when_nothing_is_configured() -> None:
     status = status_of(Snapshot(node="n1"), {}, now=NOW, up_seconds=5)
-    assert render(status) == "n1  kubevip 0.1.0  up 5s  config -"
+    assert render(status) == f"n1  kubevip {__version__}  up 5s  config -"
     assert degraded(status) == []
 
 
@@ -317,7 +317,7 @@ def test_status_lists_below_what_no_table_shows() -> None:
     ]
     assert degraded(status) == remarks
     assert render(status).splitlines() == [
-        "n1  kubevip 0.1.0  up 1m 1s  config -  unfenced",
+        f"n1  kubevip {__version__}  up 1m 1s  config -  unfenced",
         "ELECTION  LEADER  TERM  QUORUM  LEASE LEFT",
         "raft      -       -     -       -",
         "VIP  ADDRESS       GROUP  HOLDER  SINCE  WHY  LAST OUTAGE (detect+elect+add+announce)",
