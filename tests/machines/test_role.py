@@ -32,6 +32,15 @@ def test_second_run_changes_nothing(fleet):
     assert re.findall(r"changed=(\d+)", play(fleet)) == ["0"] * 3
 
 
+def test_role_goes_on_when_only_the_first_node_runs(fleet):
+    """As after a first run that was interrupted."""
+    for node in ("n2", "n3"):
+        fleet.sh(node, "systemctl stop kubevip")
+    fleet.sh("n1", "systemctl restart kubevip")
+    play(fleet)
+    fleet.wait_for_three_members()
+
+
 def test_role_stops_at_the_first_node_for_a_bad_file(fleet):
     (fleet.folder / "bad.yaml").write_text(CONFIG.replace("virtualIPs", "virtualIP"))
     with pytest.raises(CommandError, match="did you mean") as failure:

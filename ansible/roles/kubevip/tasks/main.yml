@@ -28,4 +28,4 @@
 # A new group has a majority only when most members run. With `serial`, those of later batches do not run yet.
 - name: Wait for the new nodes
   ansible.builtin.import_tasks: wait.yml
-  when: not kubevip_was_running and ansible_play_hosts_all | last in ansible_play_batch
+  when: not kubevip_was_ready and not ansible_check_mode and ansible_play_hosts_all | last in ansible_play_batch

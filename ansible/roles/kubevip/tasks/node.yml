@@ -1,7 +1,7 @@
 - name: Stop when another node has failed
   ansible.builtin.assert:
     that: ansible_play_hosts == ansible_play_hosts_all
-    fail_msg: "left as it is, because {{ ansible_play_hosts_all | difference(ansible_play_hosts) | join(', ') }} failed"
+    fail_msg: "left as it is, because {{ ansible_play_hosts_all | reject('in', ansible_play_hosts) | join(', ') }} failed"
     quiet: true
 
 - name: Ask whether kubevip runs
@@ -11,9 +11,19 @@
   failed_when: false
   check_mode: false
 
-- name: Note the answer
+# A node that runs without a majority, as after an interrupted first run, becomes ready only with the next nodes.
+- name: Ask whether it is ready
+  ansible.builtin.command: kubevip status --ready
+  register: kubevip_readiness
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when: kubevip_unit.stdout == 'active'
+
+- name: Note the answers
   ansible.builtin.set_fact:
     kubevip_was_running: "{{ kubevip_unit.stdout == 'active' }}"
+    kubevip_was_ready: "{{ kubevip_readiness.rc | default(1) == 0 }}"
 
 - name: Copy the package
   ansible.builtin.copy:
@@ -88,4 +98,4 @@
 
 - name: Wait before the next node
   ansible.builtin.import_tasks: wait.yml
-  when: kubevip_was_running
+  when: kubevip_was_ready and not ansible_check_mode
