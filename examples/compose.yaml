@@ -7,7 +7,6 @@ services:
     cap_add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE]
     security_opt: ["no-new-privileges:true"]
     read_only: true
-    ulimits: {rtprio: 1}
     volumes:
     - /etc/kubevip:/etc/kubevip:ro
     - state:/var/lib/kubevip
