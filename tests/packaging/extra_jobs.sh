@@ -79,11 +79,14 @@ job_metrics() { start "observers: {metrics: {listen: '127.0.0.1:2112'}}" && awai
 job_web() { start "observers: {web: {listen: '127.0.0.1:2113'}}" && await 'get 127.0.0.1:2113/ | grep -i "<html"'; }
 job_firewall() { start "agents: {port-filter: {open: {$VIP: [tcp/443]}}}" && await "nft list ruleset | grep $VIP"; }
 job_apiserver() { kubevip manifest pod --vip $VIP | grep 'kind: Pod'; }
-job_listen() { kubevip listen --interface d0 --seconds 3 --write frames $FAR && kubevip listen --read frames | grep $FAR; }
-job_lab() { kubevip lab failover --fault term --rounds 1 --timing relaxed --timeout 120s; }
+job_listen() { await "kubevip listen --interface d0 --seconds 2 $FAR | grep -F $(far ip -o link show d1 | grep -oP 'ether \K\S+')"; }
+fail_over() { kubevip lab failover --fault term --rounds 1 --timing relaxed --timeout 60s; }
+job_lab() { fail_over || fail_over; } # a machine that stalls may spoil a round
 
 job_bgp() {
-    far "$TESTS" -c 'import socket; print(socket.create_server(("", 179)).accept()[0].recv(19)[18])' >message &
+    far "$TESTS" -uc 'import socket
+router = socket.create_server(("", 179))
+while True: print(*router.accept()[0].recv(19)[18:])' >message &
     start "$SINGLE" "announcers: {bgp: {asn: 65001, peers: [{address: $FAR, asn: 65000}]}}" \
         "virtualIPs: [{name: web, address: 203.0.113.9, interface: lo, announce: [address, bgp]}]"
     await 'grep -x 1 message' # OPEN

@@ -19,6 +19,7 @@ from .conftest import ROOT, install_by_uv, run, third_party
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.netns, pytest.mark.timeout(700)]
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+MARKS = {"etcd": pytest.mark.etcd, "lab": pytest.mark.deadlines}
 JOBS = Path(__file__).with_name("extra_jobs.sh")
 
 #: These work only for a virtual IP, so they get `arp`. That brings no library.
@@ -37,7 +38,7 @@ def do_job(folder: Path, extra: str, work: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("extra", [pytest.param(it, marks=pytest.mark.etcd) if it == "etcd" else it for it in EXTRAS])
+@pytest.mark.parametrize("extra", [pytest.param(it, marks=MARKS.get(it, ())) for it in EXTRAS])
 def test_extra_does_its_job_when_installed_alone(extra: str, dist: Path, offline, tmp_path: Path) -> None:
     """On a Python without pidfd, too."""
     wanted = f"kubevip[{extra},arp]" if extra in FOR_AN_ADDRESS else f"kubevip[{extra}]"

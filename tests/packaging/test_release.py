@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -41,7 +42,9 @@ def release(offline, tmp_path_factory: pytest.TempPathFactory) -> Path:
     # The shared environment has to read the copy's version.
     variables = {"BUILDER": str(copy / "builder"), "TAG": f"v{VERSION}", "PYTHONPATH": str(copy / "core/src")}
     path = {"PATH": f"{Path(sys.executable).parent}:{offline['PATH']}"}
-    run(copy / "tools/release", "dist/release", env=offline | variables | path)
+    # The wheelhouse is for this Python, and the package for the system's.
+    is_same_python = Path("/usr/bin/python3").resolve().name == f"python3.{sys.version_info.minor}"
+    run(copy / "tools/release", "dist/release", env=(offline if is_same_python else os.environ) | variables | path)
     return copy / "dist/release"
 
 
