@@ -17,7 +17,7 @@ from anyio import CapacityLimiter, Event, create_task_group, current_time, sleep
 
 from kubevip import Notes, in_background
 from kubevip_netfilter.open_connections import list_connections
-from kubevip_netfilter.segments import REPEAT_SECONDS, split_ends, tickle
+from kubevip_netfilter.segments import FOR_CLIENTS, REPEAT_SECONDS, split_ends, tickle
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
@@ -93,9 +93,10 @@ class ClientList:
         offset = current_time() - time.monotonic()
         for pause in (0.0, *REPEAT_SECONDS):
             await sleep(pause)
+            kinds = FOR_CLIENTS if pause else FOR_CLIENTS[:1]  # most clients answer the first kind: reach all soon
             due = (it for it in listed if raised[split_ends(it)[0]].valid_until > time.monotonic() + offset)
             try:
-                await in_background(partial(tickle, due), self._limiter)
+                await in_background(partial(tickle, due, kinds), self._limiter)
             except OSError as error:
                 _logger.warning("clients are not told: %s (this process needs CAP_NET_RAW)", error.strerror)
                 return

@@ -32,6 +32,8 @@ log = logging.getLogger("kubevip.nft")
 TOPIC = "flows"
 #: How often the flows are read. With many, the pause is so many times as long as that takes.
 ROUND_SECONDS, ROUND_PAUSE = 1.0, 70
+#: About so long each listener takes in the event loop.
+_OWNER_SECONDS = 20e-6
 #: By the version of IP, how long a flow is.
 _FLOW_BYTES = {4: 21, 6: 45}
 
@@ -86,8 +88,9 @@ class Flows:
     async def run(self) -> None:
         """Make rounds until cancelled."""
         limiter, last, repairs = CapacityLimiter(1), _Round(frozenset(), [], {}, 0.0), 0
+        took = 0.0
         while True:
-            with move_on_after(max(ROUND_SECONDS, ROUND_PAUSE * last.seconds) if self.owners or last.own else None):
+            with move_on_after(max(ROUND_SECONDS, ROUND_PAUSE * took) if self.owners or last.own else None):
                 await self._wake.wait()
             self._wake, asked = Event(), self._asked
             wishes = {key: it.state_wish() async for key, it in in_turns(tuple(self.owners.items()))}
@@ -106,6 +109,7 @@ class Flows:
                 await self._tell(last.ended, ())
                 async for key, owner in in_turns(tuple(self.owners.items())):
                     owner.count(last.counts.get(key, {}))
+            took = last.seconds + _OWNER_SECONDS * len(wishes)
             self._done.set(asked)
 
     def _go_round(self, wishes: Mapping[bytes, Wish], heard: frozenset[bytes], lost: frozenset[bytes]) -> _Round:
