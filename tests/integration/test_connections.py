@@ -115,7 +115,7 @@ def test_anycast_breaks_no_connection_when_nodes_change(tmp_path):
                     subprocess.run(["ip", "route", "replace", str(VIP), *hops], check=True)
 
             site.wait_for(lambda: all(map(site.balances, lab.nodes)), "three balancers")
-            site.wait_for(lambda: all(uses_backends(lab, it, 2) for it in lab.nodes), "both backends everywhere")
+            site.wait_for(lambda: all(uses_backends(lab, it, 2) for it in lab.nodes), "the checks of a slow machine")
             route_to("n1", "n2")
             ends, alive = site.open(), []
             for fault, node, left in ((None, "", "n1 n2 n3"), ("term", "n1", "n2 n3"), ("poweroff", "n2", "n3")):

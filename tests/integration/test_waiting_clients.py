@@ -12,13 +12,14 @@ from tests.ipv6 import wait_for_local_routes
 from tests.plugins.proxy_nft.kernels import PORT, VIPS, ignore, listener, play, run, say, scene, until
 from tests.plugins.proxy_nft.test_direct_netns import address_of, is_reset, until_reset
 
-from kubevip import VirtualIP
+from kubevip import Notes, VirtualIP
 from kubevip.testing import make_host, make_tenure
+from kubevip_announce_arp._address import clients
 from kubevip_announce_arp._config import AddressConfig
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.open_connections import list_connections
-from kubevip_netfilter.segments import tickle
+from kubevip_netfilter.segments import ACK, FIN, SYN, tickle
 
 pytestmark = pytest.mark.netns
 
@@ -122,6 +123,17 @@ def test_node_resets_its_clients_in_a_planned_move(version, tmp_path):
             await until_reset([client])
 
     in_scene(act)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("has_parked", "sent"), [(False, {SYN | ACK, FIN | ACK}), (True, {SYN | ACK})])
+async def test_connection_that_may_live_gets_no_fin(has_parked, sent, monkeypatch):
+    seen, notes = set(), Notes()
+    monkeypatch.setattr(clients, "tickle", lambda connections, kinds: seen.update(kinds))
+    monkeypatch.setattr(clients, "REPEAT_SECONDS", (0.01,))
+    notes.heard["n2"] = {"connections": {VIPS[4].packed + bytes(8)}}
+    await clients.ClientList(notes, list, bool, lambda: has_parked)._tell({VIPS[4].packed: make_tenure()})
+    assert seen == sent
 
 
 @pytest.mark.parametrize(("version", "tells"), [(4, True), (6, True), (4, False)])

@@ -28,6 +28,7 @@ def test_plan_prints_what_backends_need(tmp_path):
     status, said = kubevip("plan", tmp_path, DIRECT | {"backends": NEAR})
     assert status == 0, said
     assert "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2" in said
+    assert ("in 80/tcp" in said, "out 80/tcp" in said) == (False, True)
     assert "ip address add 192.0.2.75/32 dev lo" in said
     assert "ip address add 2001:db8::75/128 dev lo" in said
 

@@ -189,6 +189,52 @@ def test_backend_with_a_full_queue_keeps_its_connections():
     play(act)
 
 
+def test_connections_outlive_the_isolation_of_their_node():
+    """No backend answers a probe or a check. Meanwhile a connection that the node does not know is not reset."""
+
+    async def act(at, proxy):
+        a, reports = at.return_directly("a"), []
+        wanted = direct("tcp", 4, a, health_check=evolve(PATIENT, interval=Duration(0.2), timeout=Duration(2), fall=1))
+        async with proxy.serve(wanted, reports.append) as serving:
+            await until_used(at, "tcp", 4, "a")
+            results = proxy._direct.probes
+            await until(lambda: {it.answer for it in results._results.values()}, {"accepted"})
+            kept = connect_many(at, "tcp", 4, 4)
+            run("nft", "table ip cut { chain out { type filter hook output priority 0; oif e0 drop; }; }")
+            first = max(it.asked_in for it in results._results.values())
+            await until(lambda: max(it.asked_in for it in results._results.values()) > first + 4, True)
+            await until(lambda: reports[-1].backends[0].is_up, False)
+            await serving.settle()
+            run("nft", "delete table ip cut; flush set ip kubevip_balance_test flows_tcp")
+            return {it: await run_sync(say_patiently, it) for it in kept} == kept
+
+    assert play(act)
+
+
+def say_patiently(client):
+    client.settimeout(60)
+    return say(client)
+
+
+def test_new_node_waits_for_all_first_checks(monkeypatch):
+    """With the quickest backend alone it would send the others' connections there, as under anycast."""
+    monkeypatch.setattr("kubevip_proxy_nft._direct.listener.FIRST_CHECKS_SECONDS", 600)
+
+    async def act(at, proxy):
+        a, b = (at.return_directly(name) for name in "ab")
+        with at.backends["b"].entered():
+            run("nft", "table ip slow { chain in { type filter hook input priority 0; tcp dport 9000 drop; }; }")
+        async with proxy.serve(direct("tcp", 4, a, b), ignore) as serving:
+            await until(serving._watch.unchecked, {str(b)})
+            before = serving._balanced.targets
+            with at.backends["b"].entered():
+                run("nft", "delete table ip slow")
+            await until_used(at, "tcp", 4, "a", "b")
+            return len(before)
+
+    assert play(act) == 0
+
+
 def test_status_names_each_backend_that_cannot_return():
     async def act(at, proxy):
         with at.backends["a"].entered():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import struct
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 _AF_NETLINK = 16  # the socket module names it on Linux only
 SOL_NETLINK, _CAP_ACK = 270, 10
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}  # SO_SNDBUFFORCE, SO_RCVBUFFORCE
+_LENGTH_AND_KIND = struct.Struct("=IH")
 _ANSWER_BYTES = 1 << 18
 _MOST_WAITING = 50_000  # messages: more than a socket holds
 _RESTART_AT = 1 << 31  # sequence numbers have 32 bits; the other half is room for the messages of one write
@@ -65,6 +67,25 @@ class NetlinkSocket(socket.socket):
                     return
                 yield answer
         raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
+
+    def dump(self, request: bytes) -> Iterator[list[bytes]]:
+        """Ask a new socket for a long list, and yield the bodies of each read. Several times cheaper than `ask`.
+
+        :raises OSError: when the kernel refuses.
+        """
+        self.send(request)
+        while data := self.recv(1 << 16):
+            bodies, at = list[bytes](), 0
+            while at < len(data):
+                length, kind = _LENGTH_AND_KIND.unpack_from(data, at)
+                if kind in (DONE, ERROR):
+                    if error := Message(kind, 0, data[at + 16 : at + length]).error:
+                        raise OSError(error, os.strerror(error))
+                    yield bodies
+                    return
+                bodies.append(data[at + 16 : at + length])
+                at += length + 3 & ~3
+            yield bodies
 
     def apply(self, changes: Sequence[bytes], at_once: int = 100) -> list[int]:
         """Send changes, many in one write; return the errno of each, 0 where the kernel has made it.

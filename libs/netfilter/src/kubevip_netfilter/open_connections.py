@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import chain, islice
+from socket import AF_INET
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import conntrack
@@ -30,21 +31,21 @@ def list_connections(addresses: Collection[bytes], most: int, *, has_ipvs: bool 
     sources = [list_served(addresses), _list_tracked(addresses, is_translated=True)]
     if has_ipvs:
         sources.append(_list_tracked(addresses, is_translated=False))
-    return frozenset(islice(chain.from_iterable(map(_without_errors, sources)), most))
+    parts = chain.from_iterable(map(_without_errors, sources))
+    return frozenset(islice(chain.from_iterable(parts), most))
 
 
-def _without_errors(connections: Iterator[bytes]) -> Iterator[bytes]:
+def _without_errors(connections: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
     with suppress(OSError):
         yield from connections
 
 
-def _list_tracked(addresses: Collection[bytes], *, is_translated: bool) -> Iterator[bytes]:
+def _list_tracked(addresses: Collection[bytes], *, is_translated: bool) -> Iterator[list[bytes]]:
     with open(_TRACKED, "rb") as count:  # or the request would load the kernel's modules
         if not int(count.read()):
             return
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        for _, _, body, _ in netlink.ask(conntrack.request_for_all(is_translated=is_translated)):
-            size = conntrack.address_size(body)
-            is_ours = body[20 + size : 20 + 2 * size] in addresses and body[28 + 2 * size] == conntrack.TCP
-            if is_ours and not conntrack.is_over(body):
-                yield conntrack.ends_of(body)
+        for bodies in netlink.dump(conntrack.request_for_all(is_translated=is_translated)):
+            ours = [it for it in bodies if (it[24:28] if it[0] == AF_INET else it[36:52]) in addresses]
+            tcp = [it for it in ours if conntrack.transport_of(it) == conntrack.TCP]
+            yield [conntrack.ends_of(it) for it in tcp if not conntrack.is_over(it)]

@@ -79,8 +79,8 @@ def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
         return _end(netlink, doomed)
 
 
-def list_served(addresses: Collection[bytes]) -> Iterator[bytes]:
-    """Yield the connections of sockets at `addresses`: own address, the peer's, and their ports, in a row.
+def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
+    """Yield in parts the connections of sockets at `addresses`: own address, the peer's, and their ports, in a row.
 
     :raises OSError: where the kernel cannot list sockets.
     """
@@ -89,10 +89,13 @@ def list_served(addresses: Collection[bytes]) -> Iterator[bytes]:
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
             request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _AWAITED, bytes(48)) + program
-            for _, _, body, _ in netlink.ask(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
-                at, end = (8, 12) if family == socket.AF_INET else (20, 24) if body[8:20] == _MAPPED else (8, 24)
-                if (own := body[at:end]) in addresses and (peer := body[at + 16 : end + 16]) != own:
-                    yield own + peer + body[4:8]
+            for bodies in netlink.dump(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
+                found: list[bytes] = []
+                for body in bodies:
+                    at, end = (8, 12) if family == socket.AF_INET else (20, 24) if body[8:20] == _MAPPED else (8, 24)
+                    if (own := body[at:end]) in addresses and (peer := body[at + 16 : end + 16]) != own:
+                        found.append(own + peer + body[4:8])
+                yield found
 
 
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:

@@ -113,6 +113,7 @@ class AddressAnnouncer:
             host.notes if tells_clients else Notes(),
             self._reconciler.list_held,
             lambda: devices.device_named(IPVS_DEVICE) is not None,
+            self._parked.has_any,
         )
         self._is_stopping = False
 

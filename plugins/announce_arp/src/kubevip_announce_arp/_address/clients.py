@@ -41,10 +41,17 @@ class ClientList:
 
     :param held: returns the addresses that are up here.
     :param has_ipvs: returns whether kube-proxy may serve addresses by IPVS.
+    :param has_parked: returns whether an address is on every node, so that its connections may outlive a move.
     """
 
-    def __init__(self, notes: Notes, held: Callable[[], Iterable[IPAddress]], has_ipvs: Callable[[], bool]) -> None:
-        self._notes, self._held, self._has_ipvs = notes, held, has_ipvs
+    def __init__(
+        self,
+        notes: Notes,
+        held: Callable[[], Iterable[IPAddress]],
+        has_ipvs: Callable[[], bool],
+        has_parked: Callable[[], bool],
+    ) -> None:
+        self._notes, self._held, self._has_ipvs, self._has_parked = notes, held, has_ipvs, has_parked
         self._raised: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
         self._told: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
         self._has_raised, self._limiter = Event(), CapacityLimiter(1)
@@ -93,7 +100,8 @@ class ClientList:
         offset = current_time() - time.monotonic()
         for pause in (0.0, *REPEAT_SECONDS):
             await sleep(pause)
-            kinds = FOR_CLIENTS if pause else FOR_CLIENTS[:1]  # most clients answer the first kind: reach all soon
+            # Most clients answer the first kind. A lenient tracker would take the second for the end of a living one.
+            kinds = FOR_CLIENTS if pause and not self._has_parked() else FOR_CLIENTS[:1]
             due = (it for it in listed if raised[split_ends(it)[0]].valid_until > time.monotonic() + offset)
             try:
                 await in_background(partial(tickle, due, kinds), self._limiter)

@@ -56,6 +56,10 @@ class ParkedAddresses:
             if not self._wanted[address]:
                 del self._wanted[address]
 
+    def has_any(self) -> bool:
+        """Return whether any address is parked."""
+        return bool(self._parked)
+
     def on_event(self, event: AddressEvent | Device | None) -> None:
         """Check an address after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:

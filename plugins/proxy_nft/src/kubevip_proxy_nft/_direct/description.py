@@ -25,9 +25,12 @@ def describe_direct(outlook: Outlook) -> Description:
     if not direct:
         return described
     translated = evolve(outlook, load_balancers=tuple(it for it in outlook.load_balancers if not is_direct(it)))
+    others = describe("kernel", translated)  # direct return takes its packets before the firewall's input does
+    leaving = (f"out {it.port}/{it.protocol} of {it.name!r}, untracked, from any client" for it in direct)
     return evolve(
         described,
-        openings=describe("kernel", translated).openings,  # direct return takes packets before the firewall does
+        openings=others.openings,
+        firewall=(*others.firewall, *leaving),
         lines=(*described.lines, *(line for it in direct for line in _list_needs(it, outlook))),
         problems=(*described.problems, *(problem for it in direct for problem in _judge(it, outlook))),
     )

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 #: A node goes on writing the flows of an address that has left for so long, until the next holder has written them.
 LINGER_SECONDS = 10.0
+#: A new listener waits so long at most for the first checks of all its backends.
+FIRST_CHECKS_SECONDS = 5.0
 
 
 @frozen
@@ -68,6 +70,7 @@ class DirectListener(KernelListener):
         self._counts: Mapping[bytes, Counted] = {}
         self._lingers_until = current_time() + LINGER_SECONDS  # an upgraded holder begins on standby
         self._drains_until = -math.inf
+        self._waits_until: float | None = current_time() + FIRST_CHECKS_SECONDS
 
     def set_drain(self, seconds: float) -> None:
         """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
@@ -115,7 +118,7 @@ class DirectListener(KernelListener):
     def state_wish(self) -> Wish:
         """Say which flows go on; see `FlowOwner`."""
         now = current_time()
-        if any(at <= now for at in self._ends_at.values()):
+        if any(at is not None and at <= now for at in (self._waits_until, *self._ends_at.values())):
             self._update()
         numbers = {rules.number_of(address) for address, _ in self._kept}
         return Wish(numbers, self._is_listening, self._is_listening or now < self._lingers_until)
@@ -124,6 +127,14 @@ class DirectListener(KernelListener):
         """Record the kernel's counters, by the numbers of backends."""
         self._counts = counts
         super().count(counts)
+
+    def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
+        """Choose none before the first checks: with only the quickest backends this node would hash unlike others."""
+        chosen = super()._choose_targets()
+        if self._waits_until is not None and self._watch.unchecked() and current_time() < self._waits_until:
+            return (), True
+        self._waits_until = None
+        return chosen
 
     def _find_unusable(self) -> dict[str, str]:
         known = {end: it for end, it in self._known().items() if end[0].version == self._address.version}

@@ -83,7 +83,7 @@ class Probes:
         """Return the fault of a backend; None while none is known."""
         address, port, backend = probe
         path, own = (self._results.get(it) or _Result() for it in (probe, (backend, port, backend)))
-        is_there = bool(own.answer) and not own.silences
+        is_there = bool(own.answer) and own.silences < FALL
         if path.answer == "routed":
             return Verdict("it is behind a router, and direct return needs it on a segment of this node")
         if path.silences >= FALL and is_there:
@@ -110,16 +110,17 @@ class Probes:
             try:
                 answers = await in_background(partial(self._send, due), limiter)
                 await sleep(WAIT_SECONDS)
-                answers |= await in_background(partial(self._read, due), limiter)
+                heard = await in_background(partial(self._read, due), limiter)
                 self.problem = ""
             except PermissionError:
-                answers, self.problem = {}, "backends are not probed, and flows not copied: kubevip lacks CAP_NET_RAW"
+                answers, heard, self.problem = {}, {}, "backends are not probed: kubevip lacks CAP_NET_RAW"
             except OSError as error:  # while a table is made anew
                 log.debug("backends cannot be probed: %s", error)
                 continue
-            is_in_time = time.monotonic() - began < ANSWER_SECONDS and not self.problem  # or answers have expired
+            # Silence proves nothing if answers have expired, or if nobody answers: then this node may be cut off.
+            counts, answers = bool(heard) and time.monotonic() - began < ANSWER_SECONDS, answers | heard
             is_new = before != self.problem
-            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, is_in_time=is_in_time)}
+            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, counts_silence=counts)}
             concerned = [it for it, own in self._wanted.items() if is_new or not changed.isdisjoint(own)]
             async for notify in in_turns(concerned):
                 notify()
@@ -162,11 +163,11 @@ def _choose(results: Mapping[Probe, _Result]) -> list[Probe]:
     return [*due, *{(backend, port, backend) for _, port, backend in due}]
 
 
-def _record(result: _Result, answer: str, number: int, *, is_in_time: bool) -> bool:
-    """Record the answer to a probe, "" for none; return whether the result has changed."""
-    before, result.asked_in = (result.answer, result.silences), number
+def _record(result: _Result, answer: str, number: int, *, counts_silence: bool) -> bool:
+    """Record the answer to a probe, "" for none; return whether a verdict may have changed."""
+    before, result.asked_in = (result.answer, result.silences == FALL), number
     if answer:
         result.answer, result.silences = answer, 0
-    elif is_in_time:
+    elif counts_silence:
         result.silences = min(result.silences + 1, FALL)
-    return before != (result.answer, result.silences)
+    return before != (result.answer, result.silences == FALL)

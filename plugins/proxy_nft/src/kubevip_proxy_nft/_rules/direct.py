@@ -121,7 +121,7 @@ def elements_for_errors(address: bytes, backends: Collection[bytes]) -> dict[str
 
 def _round_up(backends: Collection[object]) -> int:
     """Return for how many backends a chain has rules: a power of two, so that few chains are enough."""
-    return 1 << max(len(backends) - 1, 0).bit_length()
+    return 1 << (len(backends) - 1).bit_length() if backends else 0
 
 
 def order(flow: bytes, secret: bytes, *, is_added: bool) -> tuple[bytes, bytes]:
@@ -204,7 +204,10 @@ class DirectRules:
             return [*rules, _DROP]
         # An element keeps the timeout that it was made with, and nft cannot load one that expires after it.
         begins = b"".join(self._change(sets.UPDATE, f"flows_{transport}", it) for it in (0, _FIRST_MS))
-        return [*rules, choose + self._backend + to.is_in("connections") + begins, _PASS, refuse]
+        rules += [choose + self._backend + to.is_in("connections") + begins, _PASS]
+        if transport == "tcp" and int(count):  # every backend is down or drained, but may still have this connection
+            return [*rules, _has_flags(_SYN, _SYN) + to.reject(is_tcp=True), _DROP]
+        return [*rules, refuse]
 
     def _rules_of_arrivals(self, secret: bytes) -> Iterator[bytes]:
         family = self._family
