@@ -1,7 +1,7 @@
 """What the list of open connections costs: the holder's processor time, and the length of a takeover.
 
 Three nodes with raft run in the lab, once with `tellClients` and once without. A client keeps 10,000 idle connections
-to `type: tcp`. The processor time is that of the holder's control process over six seconds. Then the holder loses its
+to `type: tcp`. The processor time is that of the holder's control process over eight seconds. Then the holder loses its
 power, and a client that asks every two milliseconds measures the silence; and the time until the last connection has
 its reset.
 
@@ -31,7 +31,7 @@ from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 from kubevip_lab._watch.watch import Prober, open_watch
 
 WITH, WITHOUT = "with the list", "without"
-REST_SECONDS, TIMEOUT_SECONDS = 6.0, 60.0
+REST_SECONDS, TOLD_SECONDS, TIMEOUT_SECONDS = 8.0, 6.0, 60.0
 
 
 def measure(name: str, options: argparse.Namespace, folder: Path) -> dict[tuple[str, str], list[float]]:
@@ -54,14 +54,18 @@ def measure(name: str, options: argparse.Namespace, folder: Path) -> dict[tuple[
                 pid = lab.subject.control_process(holder) or 0
                 before = processor_seconds(pid)
                 watch.pump(REST_SECONDS)
-                share, began = 100 * (processor_seconds(pid) - before) / REST_SECONDS, monotonic()
-                result = run_round(lab, watch, FAULTS["poweroff"], holder, TIMEOUT_SECONDS, hold=2.0)
-            told = [it.received - began for it in held.records[CLOSED] if it.received - began < 2.5]
+                share = 100 * (processor_seconds(pid) - before) / REST_SECONDS
+                assert isinstance(lab.subject, Kubevip)
+                listed = min(lab.subject.count_listed(node) for node in lab.nodes if node != holder)
+                began = monotonic()
+                result = run_round(lab, watch, FAULTS["poweroff"], holder, TIMEOUT_SECONDS, hold=TOLD_SECONDS)
+            told = [it.received - began for it in held.records[CLOSED] if it.received - began < TOLD_SECONDS]
             for key, value in (
                 (("the holder's control process", "%"), share),
                 (("power cut, silence to ICMP", "ms"), result.outage_ms),
                 (("power cut, silence to HTTP", "ms"), result.tcp_outage_ms),
-                (("clients told within 2.5 s", ""), len(told)),
+                (("connections in the list", ""), listed),
+                ((f"clients told within {TOLD_SECONDS:g} s", ""), len(told)),
                 (("the last of them", "ms"), 1000 * max(told, default=0.0)),
             ):
                 found.setdefault(key, []).append(value)

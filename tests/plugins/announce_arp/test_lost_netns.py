@@ -8,6 +8,7 @@ import signal
 import socket
 import struct
 import subprocess
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -20,7 +21,7 @@ from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_dataplane._control.listening import open_sockets
-from kubevip_netfilter.sock_diag import end_connections
+from kubevip_netfilter.sock_diag import end_connections, end_time_waits
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -79,6 +80,22 @@ def test_connections_of_many_addresses_end_at_once(wire: Wire, shell: Shell) -> 
     shell(f"printf '{commands.replace('address add', 'address del')}' | ip -batch -")
     assert end_connections(addresses) == 200
     assert all(is_ended(end) for pair in ends for end in pair)
+
+
+def test_time_wait_ends_only_at_the_lost_address(wire: Wire, shell: Shell) -> None:
+    shell("ip address add 10.9.0.100/32 dev e0")
+    server = Server()
+    for address in ("10.9.0.100", "10.9.0.1"):
+        client, accepted = server.connect(address, "10.9.0.1")
+        accepted.close()
+        assert not client.recv(1)
+        client.close()
+    while shell("ss -Htn state time-wait").count(":6443") < 2:
+        pass
+    with suppress(OSError):  # an older kernel cannot
+        end_time_waits([VIP4.address])
+        left = shell("ss -Htn state time-wait")
+        assert (left.count(":6443"), "10.9.0.100" in left) == (1, False)
 
 
 def accept_elsewhere(ready: int, go: int) -> NoReturn:

@@ -69,7 +69,7 @@ class NetlinkSocket(socket.socket):
         raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
 
     def dump(self, request: bytes) -> Iterator[list[bytes]]:
-        """Ask a new socket for a long list, and yield the bodies of each read. Several times cheaper than `ask`.
+        """Ask for a long list, and yield the bodies of each read; read all. Several times cheaper than `ask`.
 
         :raises OSError: when the kernel refuses.
         """

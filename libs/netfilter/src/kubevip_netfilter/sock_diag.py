@@ -28,6 +28,7 @@ _BY_FAMILY, _DESTROY, _BYTECODE = 20, 21, 1
 _CONNECTIONS = sum(1 << state for state in (1, 2, 3, 4, 5, 8, 9, 11))
 #: Those of them in which the peer may be waiting: ESTABLISHED, FIN_WAIT1 and CLOSE_WAIT.
 _AWAITED = sum(1 << state for state in (1, 4, 8))
+_TIME_WAIT = 1 << 6
 _REQUEST = struct.Struct("=BBBBI48s")  # struct inet_diag_req_v2; the last is struct inet_diag_sockid
 _OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct inet_diag_bc_op and inet_diag_hostcond
 _JUMP, _SOURCE, _DESTINATION = 1, 7, 8
@@ -77,6 +78,22 @@ def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
     ]
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         return _end(netlink, doomed)
+
+
+def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
+    """Remove the sockets in TIME_WAIT at `addresses`, which have left this machine.
+
+    Should an address return within a minute, such a socket would answer a newer connection from the same port with an
+    ACK and not with a reset, and its client would hang.
+
+    :raises OSError: as `end_connections`; EOPNOTSUPP also where the kernel cannot end a socket in this state.
+    """
+    lost = {address.packed for address in addresses}
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _TIME_WAIT, bytes(48))
+            listed = [it for part in netlink.dump(message(_BY_FAMILY, REQUEST | DUMP, 0, request)) for it in part]
+            _end(netlink, [(family, body[4:52]) for body in listed if _address(family, body[8:24]) in lost])
 
 
 def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:

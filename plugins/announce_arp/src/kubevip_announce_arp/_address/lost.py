@@ -20,7 +20,7 @@ from kubevip import Notes, in_background
 from kubevip_netfilter.devices import AddressEvent
 from kubevip_netfilter.open_connections import list_connections
 from kubevip_netfilter.segments import tickle
-from kubevip_netfilter.sock_diag import end_connections
+from kubevip_netfilter.sock_diag import end_connections, end_time_waits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -67,7 +67,7 @@ class LostAddresses:
                 due = {address for address, due_at in self._lost.items() if due_at <= now}
                 for address in due:
                     del self._lost[address]
-                await self._end({address for address in due if not self._devices.where(address)})
+                await self._end_gone({address for address in due if not self._devices.where(address)})
         finally:
             stop_listening()
 
@@ -79,7 +79,7 @@ class LostAddresses:
 
     async def end_all(self) -> None:
         """End the connections of all addresses that this instance had: it has taken them off. Bounded."""
-        await self._end(self._without_others(self._up | self._lost.keys()))
+        await self._end_gone(self._without_others(self._up | self._lost.keys()))
 
     def _without_others(self, addresses: set[IPAddress]) -> set[IPAddress]:
         """Leave out the addresses that a human or another program gave this machine: they keep their connections."""
@@ -98,6 +98,12 @@ class LostAddresses:
         self._up -= addresses
         self._lost |= dict.fromkeys(addresses, current_time() + GRACE_SECONDS)
         self._changed.set()
+
+    async def _end_gone(self, addresses: set[IPAddress]) -> None:
+        await self._end(addresses)
+        if addresses:
+            with suppress(OSError):  # then they end within a minute
+                await in_background(partial(end_time_waits, addresses), self._limiter)
 
     async def _end(self, addresses: set[IPAddress]) -> None:
         if not addresses:
