@@ -109,6 +109,9 @@ def test_schema_knows_the_keys_of_every_provider(validator):
         ("type: tcp, port: 80, drain: 10", False),
         ("type: http, port: 80, proxy: second, second: {requestTimeout: 5s}", True),
         ("type: http, port: 80, second: {requestTimeout: 5s}", False),
+        ("type: tcp, port: 80, proxy: nft, nft: {}", True),
+        ("type: tcp, port: 80, proxy: nft, ntf: {}", False),
+        ("type: tcp, port: 80, proxy: nft, helthCheck: {}", False),
     ],
 )
 def test_schema_and_reader_agree_on_values(validator, balancer, is_good):
@@ -117,6 +120,23 @@ def test_schema_and_reader_agree_on_values(validator, balancer, is_good):
     assert validator.is_valid(load(text)) == is_good
     with nullcontext() if is_good else pytest.raises(ConfigError):
         read_configuration(text.encode(), "example.yaml", {})
+
+
+@pytest.mark.parametrize(
+    ("balancer", "is_good"),
+    [
+        ("backendPort: 0, backends: [{address: 192.0.2.1, port: 80}]", True),
+        ("backends: [{address: 192.0.2.1, port: 80, backendPort: 0}]", True),
+        ("backends: [{address: '', port: 0, rawURL: 'http://192.0.2.1:80'}]", True),
+        ("backends: [{address: 192.0.2.1, port: 80, backendPort: 80}]", False),
+        ("backends: [{address: 192.0.2.1, port: -1}]", False),
+    ],
+)
+def test_schema_and_reader_agree_on_original_zeros(validator, balancer, is_good):
+    text = f"vip: 192.0.2.9\nsingleNode: true\nloadBalancers:\n- {{name: a, type: http, port: 80, {balancer}}}\n"
+    with nullcontext() if is_good else pytest.raises(ConfigError):
+        read_configuration(text.encode(), "example.yaml", {})
+    assert validator.is_valid(load(text)) == is_good
 
 
 def test_schema_takes_the_original_keys_in_any_case(validator):

@@ -91,7 +91,7 @@ def _describe_load_balancer(proxies: Providers) -> Schema:
     # `proxy` may name an instance, and the options may stand below that name.
     return schema | {
         "additionalProperties": _describe_options(Kind.PROXY, proxies),
-        "if": {"required": ["proxy"]},
+        "if": {"required": ["proxy"], "properties": {"proxy": {"not": {"enum": [*proxies, None]}}}},
         "else": {"propertyNames": {"enum": list(schema["properties"])}},
     }
 
@@ -112,7 +112,11 @@ def _describe_native(providers: Mapping[Kind, Providers]) -> Schema:
 
 def _describe_original(proxies: Providers) -> Schema:
     peer = _in_any_case(describe_class(original.OriginalPeer))
-    backends = list_of(_in_any_case(describe_class(original.OriginalBackend)))
+    # kube-vip's samples print 0 or "" for a backend's missing values, and the reader drops those, whatever their key.
+    unset: Schema = {"enum": [0, ""]}
+    backend = describe_class(original.OriginalBackend)
+    backend["properties"] = {key: any_of(it, unset) for key, it in backend["properties"].items()}
+    backends = list_of(_in_any_case(backend) | {"additionalProperties": unset})
     http = _describe_options(Kind.PROXY, proxies, "http")
     balancer = _in_any_case(describe_class(original.OriginalLoadBalancer, backends=backends, http=http))
     file = describe_class(
