@@ -3,9 +3,10 @@
 import re
 import subprocess
 
+import pytest
 from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
-from tests.machines.machines import VIP, documented, eventually
+from tests.machines.machines import VIP, CommandError, documented, eventually
 
 from kubevip import __version__
 
@@ -70,6 +71,22 @@ def test_package_removes_the_builds_that_nothing_runs(fleet, later_package):
     assert builds(fleet, "n3") == [LATER]
 
 
+def test_package_names_the_files_that_hide_its_own(fleet):
+    for file in ("/etc/systemd/system/kubevip.service", "/usr/local/bin/kubevip"):
+        said = fleet.sh(
+            "n3", f"cp /lib/systemd/system/kubevip.service {file}; dpkg-reconfigure kubevip 2>&1; rm {file}"
+        )
+        assert f"{file} hides the package's" in said
+    assert "hides" not in fleet.sh("n3", "dpkg-reconfigure kubevip 2>&1")
+
+
+def test_removal_fails_while_the_daemon_goes_on(fleet):
+    fleet.sh("n3", "install /dev/stdin /usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n")
+    with pytest.raises(CommandError, match="still runs from /usr/lib/kubevip"):
+        fleet.sh("n3", "apt-get remove -y kubevip")
+    fleet.sh("n3", "rm /usr/sbin/policy-rc.d; kubevip status --ready")
+
+
 def test_removal_leaves_no_address_and_no_table(fleet):
     fleet.move_to("n1")
     for node in NODES:
@@ -80,7 +97,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
         if node == "n1":
             fleet.wait_for_one_holder()
     for node in NODES:
-        assert "tls.key" in fleet.sh(node, "ls /etc/kubevip")
+        assert "tls.key" in fleet.sh(node, "ls /etc/kubevip/pki")
         fleet.sh(node, "apt-get purge -y kubevip")
         assert fleet.sh(node, "find /etc /usr/lib /var/lib -maxdepth 4 -name '*kubevip*'") == ""
 
@@ -92,7 +109,7 @@ def test_manual_gives_a_pair_an_address(fleet, package):
     file = file.replace("name: lb", "name: n").replace("    id: 51\n", "    id: 51\n    interval: 3s\n")
     (fleet.folder / "config.yaml").write_text(file)
     for node in ("n1", "n2"):
-        fleet.sh(node, "rm kubevip_*.deb; systemctl start nginx")
+        fleet.sh(node, "rm kubevip*.deb; systemctl start nginx")
     fleet.at_desk(*documented("Two machines"))
     eventually(lambda: all(fleet.status(node)["groups"] for node in ("n1", "n2")), "both daemons")
     fleet.wait_for_one_holder()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -63,7 +64,7 @@ def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
     assert f"image: {image}\n" in (release / "kubevip-services.yaml").read_text()
     chart = yaml.safe_load(run("tar", "xzOf", release / f"kubevip-{VERSION}.tgz", "kubevip/Chart.yaml").stdout)
     assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION)
-    (package,) = release.glob("*.deb")
+    (package,) = release.glob(f"kubevip_{VERSION}_{platform.freedesktop_os_release()['ID']}*_*.deb")
     assert run("dpkg-deb", "--field", package, "Version", "Homepage").stdout == f"Version: {VERSION}\nHomepage: {URL}\n"
     for wheel in release.glob("*.whl"):
         name, version = wheel.name.split("-")[:2]
@@ -124,10 +125,13 @@ def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path
     assert re.findall(r"^## (.*)", page, re.MULTILINE)[:2] == ["Three machines", "Two machines"]
     block = re.search(rf"## {heading}\n.*?```console\n(.*?)```", page, re.DOTALL)[1]
     script = "\n".join(re.findall(r"^[$>] (.*)", block, re.MULTILINE)).replace(".venv/bin/", "")
-    assert not re.search(r"&&|\||\$\(|;(?! do)", script)
-    (tmp_path / "config.yaml").touch()
-    counting = 'PATH=/nowhere; command_not_found_handle() { echo "$1"; }\n'
-    ran = run("bash", "-ec", counting + script, cwd=tmp_path).stdout.split()
+    assert not re.search(r"&&|\||\$\(|;(?! do)", script.replace("cat >kubevip.deb &&", ""))  # ssh brings the package
+    (tmp_path / "dist").mkdir()
+    for file in ("config.yaml", "dist/kubevip_1.deb"):
+        (tmp_path / file).touch()
+    counting = 'PATH=/nowhere; command_not_found_handle() { echo "$1" >>ran; }\n'
+    run("bash", "-ec", counting + script, cwd=tmp_path)
+    ran = (tmp_path / "ran").read_text().split()
     assert "ssh" in ran
     assert len(ran) <= most
 
