@@ -1,4 +1,4 @@
-# ansible-playbook -i n1,n2,n3 -u root ansible/kubevip.yaml -e kubevip_package=dist/kubevip_VERSION_ARCH.deb
+# ansible-playbook -i n1,n2,n3 -u root ansible/kubevip.yaml -e kubevip_package=$(ls dist/kubevip_*.deb)
 # Add --become for a user other than root. docs/ansible.md has the variables.
 - name: Run kubevip
   hosts: all

@@ -8,6 +8,8 @@ from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
 from tests.machines.machines import CommandError, documented
 
+from kubevip import __version__
+
 PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/ansible.md").read_text(), re.MULTILINE)[1]
 CONFIG = with_slow_timing(documented("3. Configure", "yaml")[0]).partition("loadBalancers:")[0] + BALANCER
 
@@ -26,6 +28,7 @@ def test_role_gives_three_machines_an_address_with_keys(fleet, package):
     assert (fleet.folder / "keys/_ca/ca.key").exists()
     for node in NODES:
         assert fleet.sh(node, "find /etc /run /root /tmp -name ca.key 2>/dev/null || :") == ""
+        assert fleet.sh(node, "stat -c %a /etc/kubevip/config.yaml; ls /dev/shm") == "640\n"
 
 
 def test_second_run_changes_nothing(fleet):
@@ -50,6 +53,24 @@ def test_role_stops_at_the_first_node_for_a_bad_file(fleet):
         assert fleet.sh(node, "cat /etc/kubevip/config.yaml") == CONFIG
 
 
+def test_second_run_spreads_no_file_that_harmed_a_node(fleet):
+    """The file passes the check, but sshd has its port. The harmed node is not the first of the inventory."""
+    (fleet.folder / "bad.yaml").write_text(CONFIG + "observers: {metrics: {listen: '0.0.0.0:22'}}\n")
+    for limit in ("--limit n2", ""):
+        with pytest.raises(CommandError, match="not ready"):
+            play(fleet, f"-e kubevip_config=bad.yaml -e kubevip_ready_seconds=6 {limit}")
+    assert [fleet.sh(node, "cat /etc/kubevip/config.yaml") == CONFIG for node in NODES] == [True, False, True]
+    play(fleet)
+    fleet.wait_for_three_members()
+
+
+def test_role_refuses_a_unit_that_hides_the_packages(fleet):
+    fleet.sh("n1", "cp /lib/systemd/system/kubevip.service /etc/systemd/system; systemctl daemon-reload")
+    with pytest.raises(CommandError, match="hides the package's unit"):
+        play(fleet)
+    fleet.sh("n1", "rm /etc/systemd/system/kubevip.service; systemctl daemon-reload")
+
+
 def test_role_upgrades_node_by_node_under_a_client(fleet, later_package):
     fleet.offer(later_package)
     fleet.move_to("n2")
@@ -66,6 +87,19 @@ def test_role_signs_new_keys_by_the_same_ca_only(fleet):
     shutil.rmtree(fleet.folder / "keys/n3")
     with pytest.raises(CommandError, match="Other members have keys, but their CA is not in"):
         play(fleet, "--limit n2,n3 -e kubevip_keys=lost")
+    with pytest.raises(CommandError, match="members that --limit or serial leaves out"):
+        play(fleet, "--limit n3 -e kubevip_keys=lost")
     play(fleet, "--limit n3")
     assert fleet.sh("n3", "cat /etc/kubevip/pki/ca.crt") == (fleet.folder / "keys/n1/ca.crt").read_text()
     fleet.wait_for_three_members()
+
+
+def test_role_restarts_a_node_after_a_refused_upgrade(fleet, package):
+    """A node without a fence cannot upgrade without a gap."""
+    (fleet.folder / "config.yaml").write_text(CONFIG + "announcers: {address: {fence: 'off'}}\n")
+    play(fleet, "--limit n3 -e kubevip_restart=true")
+    fleet.offer(package)
+    with pytest.raises(CommandError, match="no upgrade"):
+        play(fleet, "--limit n3")
+    play(fleet, "--limit n3 -e kubevip_restart=true")
+    assert fleet.status("n3")["version"] == __version__

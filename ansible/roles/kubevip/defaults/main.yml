@@ -1,10 +1,13 @@
 # Paths are on the machine that runs Ansible. Relative ones begin in the folder in which it was started.
 
-# The Debian package: that of a release, or of `make deb`.
+# The Debian package. It fits only the system in its name: a release has it for Ubuntu 24.04, `make deb` for any other.
 kubevip_package: ""
 
 # The configuration, a Jinja template.
 kubevip_config: config.yaml
+
+# The group that may read the configuration, for a daemon that runs without root.
+kubevip_config_group: root
 
 # The folder of `kubevip raft keys`. The role makes it, and adds missing members. "" for an election without such keys.
 kubevip_keys: keys
@@ -12,7 +15,7 @@ kubevip_keys: keys
 # This host's name among the members of the election.
 kubevip_node: "{{ inventory_hostname }}"
 
-# Whether a running node is restarted after a change. Set it for nodes that cannot upgrade without a gap.
+# Whether a running node is restarted after a change or a failed reload. Set it for nodes that cannot upgrade without a gap.
 kubevip_restart: false
 
 # How long a node may take to join its group.

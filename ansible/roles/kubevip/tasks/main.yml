@@ -17,10 +17,30 @@
   ansible.builtin.set_fact:
     kubevip_member: "{{ kubevip_node }}"
 
+# All hosts of the play are asked, so also those of other batches with `serial`.
+- name: Ask which nodes are ready
+  ansible.builtin.command: /usr/bin/kubevip status --ready
+  delegate_to: "{{ item }}"
+  loop: "{{ ansible_play_hosts_all }}"
+  run_once: true
+  register: kubevip_readiness
+  changed_when: false
+  failed_when: false
+  ignore_unreachable: true
+  check_mode: false
+
+- name: Note the answers
+  ansible.builtin.set_fact:
+    kubevip_ready_hosts: >-
+      {{ kubevip_readiness.results | selectattr('rc', 'defined') | selectattr('rc', 'eq', 0) | map(attribute='item') | list }}
+
+# The unready go first: a file that has harmed one node in an earlier run must not reach the next.
 # Each turn of the loop includes the tasks for one host alone, so the role needs no `serial`.
 - name: Set up one node after the other
   ansible.builtin.include_tasks: node.yml
-  loop: "{{ ansible_play_batch }}"
+  loop: >-
+    {{ ansible_play_batch | reject('in', kubevip_ready_hosts) | list
+       + ansible_play_batch | select('in', kubevip_ready_hosts) | list }}
   loop_control:
     loop_var: kubevip_turn
   when: kubevip_turn == inventory_hostname
@@ -28,4 +48,4 @@
 # A new group has a majority only when most members run. With `serial`, those of later batches do not run yet.
 - name: Wait for the new nodes
   ansible.builtin.import_tasks: wait.yml
-  when: not kubevip_was_ready and not ansible_check_mode and ansible_play_hosts_all | last in ansible_play_batch
+  when: kubevip_ready_hosts | length == 0 and not ansible_check_mode and ansible_play_hosts_all | last in ansible_play_batch

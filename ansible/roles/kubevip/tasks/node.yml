@@ -11,20 +11,6 @@
   failed_when: false
   check_mode: false
 
-# A node that runs without a majority, as after an interrupted first run, becomes ready only with the next nodes.
-- name: Ask whether it is ready
-  ansible.builtin.command: kubevip status --ready
-  register: kubevip_readiness
-  changed_when: false
-  failed_when: false
-  check_mode: false
-  when: kubevip_unit.stdout == 'active'
-
-- name: Note the answers
-  ansible.builtin.set_fact:
-    kubevip_was_running: "{{ kubevip_unit.stdout == 'active' }}"
-    kubevip_was_ready: "{{ kubevip_readiness.rc | default(1) == 0 }}"
-
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ kubevip_package_path }}"
@@ -50,6 +36,20 @@
   register: kubevip_installing
   changed_when: true
 
+- name: Ask which unit systemd uses
+  ansible.builtin.command: systemctl show --value --property FragmentPath kubevip
+  register: kubevip_unit_file
+  changed_when: false
+  check_mode: false
+
+- name: Refuse a unit that hides the package's
+  ansible.builtin.assert:
+    that: kubevip_unit_file.stdout in ['', '/lib/systemd/system/kubevip.service', '/usr/lib/systemd/system/kubevip.service']
+    fail_msg: >-
+      {{ kubevip_unit_file.stdout }} hides the package's unit, so the package does not run. Remove it and /usr/local/bin/kubevip,
+      then run: systemctl daemon-reload; systemctl reenable kubevip; systemctl reload kubevip
+    quiet: true
+
 - name: Make the missing keys
   ansible.builtin.include_tasks: keys.yml
   when:
@@ -71,22 +71,26 @@
   ansible.builtin.template:
     src: "{{ kubevip_config_path }}"
     dest: /etc/kubevip/config.yaml
-    mode: "0644"
-    validate: kubevip check %s
+    mode: "0640"
+    group: "{{ kubevip_config_group }}"
+    validate: /usr/bin/kubevip check %s
+  diff: false # the file may have passwords
   register: kubevip_writing
+
+# The package's own reload only warns when the old version goes on. This one fails then, and so stops the play: in every
+# run, until the installed version runs. It does nothing to a node that has version and file already.
+- name: Let the running node take the package and the file
+  ansible.builtin.command: /usr/bin/kubevip reload --upgrade
+  register: kubevip_reloading
+  changed_when: kubevip_installing is changed or kubevip_writing is changed
+  failed_when: kubevip_reloading.rc != 0 and not kubevip_restart | bool
+  when: kubevip_unit.stdout == 'active'
 
 - name: Restart the running node
   ansible.builtin.systemd:
     name: kubevip
     state: restarted
-  when: kubevip_was_running and kubevip_restart | bool and (kubevip_installing is changed or kubevip_writing is changed)
-
-# The package's own reload only warns when the old version goes on. This one fails then, and so stops the play: in every
-# run, until the installed version runs. It does nothing to a node that has version and file already.
-- name: Let the running node take the package and the file
-  ansible.builtin.command: kubevip reload --upgrade
-  changed_when: kubevip_installing is changed or kubevip_writing is changed
-  when: kubevip_was_running
+  when: kubevip_restart | bool and (kubevip_reloading is changed or kubevip_reloading.rc | default(0) != 0)
 
 - name: Start kubevip
   ansible.builtin.systemd:
@@ -96,6 +100,7 @@
     no_block: true
   when: not ansible_check_mode or kubevip_comparison.rc == 0
 
+# While no node is ready, as in a first run, this one may need the next ones for a majority.
 - name: Wait before the next node
   ansible.builtin.import_tasks: wait.yml
-  when: kubevip_was_ready and not ansible_check_mode
+  when: kubevip_ready_hosts | length > 0 and not ansible_check_mode

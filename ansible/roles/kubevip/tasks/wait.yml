@@ -1,5 +1,5 @@
 - name: Wait until the node can hold addresses
-  ansible.builtin.command: kubevip status --ready
+  ansible.builtin.command: /usr/bin/kubevip status --ready
   register: kubevip_ready
   until: kubevip_ready.rc == 0
   retries: "{{ kubevip_ready_seconds | int // 2 }}"
