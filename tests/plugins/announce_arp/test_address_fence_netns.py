@@ -192,15 +192,15 @@ async def test_cleanup_removes_what_a_dead_instance_left(wire: Wire, shell: Shel
 async def test_status_tells_whether_there_is_a_fence(wire: Wire, tmp_path: Path) -> None:
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(QUIET, recorded.host) as announcer:
-        assert announcer.status() == {"fence": "nft", "unfenced": "", "late_renewals": 0, "unheard": ()}
+        quiet = {"late_renewals": 0, "unheard": (), "listed_connections": 0}
+        assert announcer.status() == {"fence": "nft", "unfenced": "", **quiet}
         assert isinstance(announcer, SupportsTakeover)
         assert announcer.soonest_takeover_seconds == 0
     async with ADDRESS.open(AddressConfig(probes=0, fence=FencePolicy.OFF), recorded.host) as announcer:
         assert announcer.status() == {
             "fence": "unfenced: switched off by the configuration",
             "unfenced": "switched off by the configuration",
-            "late_renewals": 0,
-            "unheard": (),
+            **quiet,
         }
         assert isinstance(announcer, SupportsTakeover)
         assert announcer.soonest_takeover_seconds == 0.5

@@ -367,6 +367,7 @@ def test_node_stays_fit_when_one_of_two_peerings_fails(lab):
     configure(node, [{**MAIN, "bfd": {}}, peer("six", address="fd00:1::1")], [vip("2001:db8::1")])
     node.wait_for(lambda: len(router.paths("2001:db8::1/128")) == 1 and router.count_bfd_up() == 1)
     node.wait_for(lambda: states(node) == {"main": "established", "six": "established"})
+    node.wait_for(lambda: node.peers()["main"]["bfd"] == "up")  # the router's end is up one packet earlier
     run(router.host, "nft", "add table ip cut { chain c { type filter hook output priority 0; policy drop; }; }")
     try:
         node.wait_for(lambda: "BFD found the path" in node.peers()["main"]["problem"])

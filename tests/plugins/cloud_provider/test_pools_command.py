@@ -67,6 +67,7 @@ async def test_pools_show_their_use_and_their_services():
         "waiting": [{"service": "shop/c", "reason": waits}],
         "changes": [],
         "problems": [str(problem) for problem in found.problems],
+        "differences": [],
     }
     assert json.loads(json.dumps(as_json(found))) == as_json(found)
     assert "\n".join(as_lines(found, "kube-system/plndr")) == "\n".join(

@@ -105,7 +105,8 @@ async def test_member_is_heard_from_whatever_address_it_comes(port: int, keys: P
     one = member("n1", port, keys)
     async with one.running():
         answer = await converse(port, keys / "n2", frame(Hello(to="n1")), source="127.0.0.9")
-        assert [it.message for it in Decoder().feed(answer)] == [Welcome(newest=VERSIONS[-1], software="0.1.0")]
+        welcome = Welcome(newest=VERSIONS[-1], software="0.1.0", takes_notes=True)
+        assert [it.message for it in Decoder().feed(answer)] == [welcome]
         await until(lambda: one.lost == ["n2"])
 
 
