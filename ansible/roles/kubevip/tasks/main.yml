@@ -34,16 +34,21 @@
     kubevip_ready_hosts: >-
       {{ kubevip_readiness.results | selectattr('rc', 'defined') | selectattr('rc', 'eq', 0) | map(attribute='item') | list }}
 
-# The unready go first: a file that has harmed one node in an earlier run must not reach the next.
-# Each turn of the loop includes the tasks for one host alone, so the role needs no `serial`.
-- name: Set up one node after the other
+# Each turn of the loop includes the tasks for one host alone, so the role needs no `serial`. Ansible does not keep the
+# loop's order, so the unready have a task of their own: a file that has harmed them in an earlier run must reach no other.
+- name: Set up the unready nodes, one after the other
   ansible.builtin.include_tasks: node.yml
-  loop: >-
-    {{ ansible_play_batch | reject('in', kubevip_ready_hosts) | list
-       + ansible_play_batch | select('in', kubevip_ready_hosts) | list }}
+  loop: "{{ ansible_play_batch }}"
   loop_control:
     loop_var: kubevip_turn
-  when: kubevip_turn == inventory_hostname
+  when: kubevip_turn == inventory_hostname and inventory_hostname not in kubevip_ready_hosts
+
+- name: Set up the ready nodes, one after the other
+  ansible.builtin.include_tasks: node.yml
+  loop: "{{ ansible_play_batch }}"
+  loop_control:
+    loop_var: kubevip_turn
+  when: kubevip_turn == inventory_hostname and inventory_hostname in kubevip_ready_hosts
 
 # A new group has a majority only when most members run. With `serial`, those of later batches do not run yet.
 - name: Wait for the new nodes
