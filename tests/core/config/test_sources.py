@@ -365,6 +365,30 @@ async def test_reload_waits_for_the_verdict_on_a_second_file(tmp_path) -> None:
         tg.cancel_scope.cancel()
 
 
+async def test_reload_is_answered_when_its_edit_restarts_a_file(tmp_path) -> None:
+    """The first source ends before it has read again. The text is unchanged, which spares a source its verdict."""
+
+    class Once:
+        async def run(self, feed: Feed) -> None:
+            if feed.known != ONE.text_digest:
+                feed.publish(ONE)
+            await feed.reload.wait_until(bool)
+
+    async def follow_twice() -> None:
+        for _ in range(2):
+            await sources.follow("more", Once())
+
+    section = Section(provider="file", data={"path": str(tmp_path / "more.yaml")})
+    base = Desired(instances=(Instance(kind=Kind.SOURCE, name="more", section=section),))
+    store = StatusStore(node="n1", instance="test")
+    sources = Sources(base, PluginRegistry.load(["file"]), status=store.published, report=store.report_configuration)
+    async with create_task_group() as tg:
+        tg.start_soon(follow_twice)
+        await sleep(1)
+        with fail_after(10):
+            assert await sources.read_and_wait() is None
+
+
 async def test_reload_reports_the_refusal_of_any_source(rig: Rig) -> None:
     async with create_task_group() as tg:
         _, second = await rig.start(tg)

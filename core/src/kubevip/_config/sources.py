@@ -119,7 +119,8 @@ class Sources:
             self._verdicts.set({name: 0, **self._verdicts.value})
         else:  # a file may have had this name before
             self._verdicts.set({each: count for each, count in self._verdicts.value.items() if each != name})
-        by_source = self._snapshots.get(name) if name not in self._refused else None
+        # A source gives no verdict on a text that it knows, and a reload may be waiting for one.
+        by_source = None if name in self._refused or self.reload.value else self._snapshots.get(name)
         feed = Feed(
             publish=partial(self._publish, name),
             reject=partial(self._reject, name),

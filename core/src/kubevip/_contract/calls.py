@@ -176,7 +176,7 @@ class Feed:
     - `status` has the holder of each address, for sources that write it back.
     - `reload` grows when the user asks to read again (SIGHUP).
     - `known` is the `text_digest` of the source's snapshot in force, from `SupportsLoad` or from before a restart of
-      the source; "" if there is none. A source that begins with the same text need not publish it.
+      the source; "" if there is none, and after a reload. A source that begins with the same text need not publish it.
     - `judge(desired)` returns the errors for which `kubevip check` would refuse a snapshot; call it in any thread. It
       is for a source that is refused as a whole, like a file that a person writes: one mistake must not take away
       running items.
