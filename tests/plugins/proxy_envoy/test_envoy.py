@@ -213,8 +213,7 @@ async def test_missing_program_is_named(tmp_path: Path) -> None:
 async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path) -> None:
     authority, reports = Authority(tmp_path), list[ListenerHealth]()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
-        taken.bind(("127.0.0.1", 0))
-        port = taken.getsockname()[1]
+        taken.bind(("127.0.0.1", port := free_port()))  # Envoy needs the same port of TCP
         front = FrontTls(certificates=(Certificate(cert_file=authority.issue("front.example")),))
         listener = Listener(
             name="x",
