@@ -219,12 +219,13 @@ def _ports(spec: JsonObject) -> Iterator[Port]:
 
 def written_by_kubevip(metadata: JsonObject) -> tuple[str, ...]:
     """Return the fields among `_SHARED_FIELDS` that kubevip wrote, and that no other manager has set since."""
+    return tuple(name for name, path in _SHARED_FIELDS.items() if is_ours_alone(metadata, *path))
+
+
+def is_ours_alone(metadata: JsonObject, *path: str) -> bool:
+    """Return whether kubevip is the only manager of the field with this path in `managedFields`."""
     entries = objects(metadata, "managedFields")
-    return tuple(
-        name
-        for name, (*outer, last) in _SHARED_FIELDS.items()
-        if {it.get("manager") for it in entries if last in inner(it, "fieldsV1", *outer)} == {MANAGER}
-    )
+    return {it.get("manager") for it in entries if path[-1] in inner(it, "fieldsV1", *path[:-1])} == {MANAGER}
 
 
 def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:

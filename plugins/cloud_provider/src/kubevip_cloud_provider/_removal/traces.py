@@ -17,6 +17,7 @@ from kubevip_cloud_provider._allocation.claim import (
     INTERFACE,
     MANAGER,
     SPECIFIED,
+    is_ours_alone,
     show_addresses,
     written_by_kubevip,
 )
@@ -62,7 +63,7 @@ def _metadata_changes(service: JsonObject, *, keeps_addresses: bool) -> JsonObje
     written = written_by_kubevip(metadata)
     own = (STATUS_WRITTEN, POOL_INTERFACE, *(() if keeps_addresses else written))
     annotations: dict[str, str | None] = {name: None for name in own if name in inner(metadata, "annotations")}
-    if _managers(service, "f:metadata", "f:annotations", f"f:{_HOLDER}") == {MANAGER}:
+    if is_ours_alone(metadata, "f:metadata", "f:annotations", f"f:{_HOLDER}"):
         annotations[_HOLDER] = None
     if keeps_addresses:
         annotations |= _annotations_of_lease(service)
@@ -71,7 +72,7 @@ def _metadata_changes(service: JsonObject, *, keeps_addresses: bool) -> JsonObje
         if (device := text(metadata, "annotations", POOL_INTERFACE)) and not text(metadata, "annotations", INTERFACE):
             annotations[INTERFACE] = device
     changes: dict[str, object] = {"annotations": annotations} if annotations else {}
-    was_served = any(it.get("type") == ALLOCATED for it in objects(service, "status", "conditions"))
+    was_served = bool(condition_of(service, ALLOCATED))
     if FINALIZER in texts(metadata, "finalizers") and (was_served or FINALIZER in written):
         changes["finalizers"] = [it for it in texts(metadata, "finalizers") if it != FINALIZER] or None
     return changes
@@ -109,7 +110,7 @@ def is_left_lease(lease: JsonObject) -> bool:
     if holder == RAFT_HOLDER:
         return True
     is_for_services = text(metadata, "name") in _LEASES or text(metadata, "labels", SCOPE_LABEL) in _LEASES
-    return is_for_services and _managers(lease, "f:spec", "f:holderIdentity") == {MANAGER}
+    return is_for_services and is_ours_alone(metadata, "f:spec", "f:holderIdentity")
 
 
 def is_renewed(lease: JsonObject, now: datetime) -> bool:
@@ -127,7 +128,7 @@ def is_renewed(lease: JsonObject, now: datetime) -> bool:
 
 def list_patch(config_map: JsonObject) -> JsonObject | None:
     """Return the merge patch that takes kubevip's entries out of a namespace's list; None if it wrote none."""
-    if _managers(config_map, "f:data", f"f:{entries.KEY}") != {MANAGER}:
+    if not is_ours_alone(inner(config_map, "metadata"), "f:data", f"f:{entries.KEY}"):
         return None
     metadata = {"resourceVersion": version_of(config_map), "annotations": dict.fromkeys(entries.PROVIDER)}
     return {"metadata": metadata, "data": {entries.KEY: entries.text_by_hand(config_map)}}
@@ -136,8 +137,3 @@ def list_patch(config_map: JsonObject) -> JsonObject | None:
 def is_all_ours(found: JsonObject) -> bool:
     """Return whether no other program has written to an object."""
     return {it.get("manager") for it in objects(found, "metadata", "managedFields")} == {MANAGER}
-
-
-def _managers(found: JsonObject, *path: str) -> set[object]:
-    managed = objects(found, "metadata", "managedFields")
-    return {it.get("manager") for it in managed if path[-1] in inner(it, "fieldsV1", *path[:-1])}
