@@ -166,9 +166,7 @@ def announcement(
         request = _arp(_ARP_REQUEST, hardware_address, packed, bytes(6), packed)
         reply = _arp(_ARP_REPLY, hardware_address, packed, hardware_address, packed)
         return request + trailer, reply + trailer
-    flags = _OVERRIDE | (_ROUTER if is_router else 0)
-    message = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, flags << 24) + packed
-    message += _write_option(_TARGET_OPTION, hardware_address)
+    message = _advertisement(packed, hardware_address, _OVERRIDE, is_router=is_router)
     plain = _neighbour_message(hardware_address, packed, _ALL_NODES, message) + trailer
     if not marks:
         return (plain,)
@@ -187,11 +185,16 @@ def answer(question: Claim, hardware_address: bytes, *, is_router: bool) -> byte
     elif asker == _NOBODY6:  # it has no address yet, so all get the answer
         return announcement(question.address, hardware_address, is_router=is_router)[0]
     else:
-        flags = _SOLICITED | _OVERRIDE | (_ROUTER if is_router else 0)
-        message = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, flags << 24) + packed
-        message += _write_option(_TARGET_OPTION, hardware_address)
+        message = _advertisement(packed, hardware_address, _SOLICITED | _OVERRIDE, is_router=is_router)
         frame = _neighbour_message(hardware_address, packed, asker, message)
     return question.hardware_address + frame[6:]
+
+
+def _advertisement(target: bytes, hardware_address: bytes, flags: int, *, is_router: bool) -> bytes:
+    """Return a Neighbor Advertisement (RFC 4861 4.4), with a checksum of zero."""
+    flags |= _ROUTER if is_router else 0
+    header = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, flags << 24)
+    return header + target + _write_option(_TARGET_OPTION, hardware_address)
 
 
 def solicited_node(address: bytes) -> bytes:
