@@ -91,8 +91,7 @@ def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
     lost = {address.packed for address in addresses}
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
-            request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _TIME_WAIT, bytes(48))
-            listed = [it for part in netlink.dump(message(_BY_FAMILY, REQUEST | DUMP, 0, request)) for it in part]
+            listed = [it for part in netlink.dump(_request_for_all(family, _TIME_WAIT)) for it in part]
             _end(netlink, [(family, body[4:52]) for body in listed if _address(family, body[8:24]) in lost])
 
 
@@ -102,11 +101,10 @@ def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
     :raises OSError: where the kernel cannot list sockets.
     """
     is_few = len(addresses) <= _ADDRESSES_AT_ONCE
-    program = attribute(_BYTECODE, program_for([*map(ip_address, addresses)])) if is_few else b""
+    program = program_for([*map(ip_address, addresses)]) if is_few else None
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
-            request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _AWAITED, bytes(48)) + program
-            for bodies in netlink.dump(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
+            for bodies in netlink.dump(_request_for_all(family, _AWAITED, program)):
                 found: list[bytes] = []
                 for body in bodies:
                     at, end = (8, 12) if family == socket.AF_INET else (20, 24) if body[8:20] == _MAPPED else (8, 24)
@@ -117,12 +115,18 @@ def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
 
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
     """Yield every connected socket of a family at one of whose ends is one of `addresses`."""
-    request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _CONNECTIONS, bytes(48))
-    request += attribute(_BYTECODE, program_for(addresses))
-    for answer in netlink.ask(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
+    for answer in netlink.ask(_request_for_all(family, _CONNECTIONS, program_for(addresses))):
         identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, device, cookie
         own, other = _address(family, identity[4:20]), _address(family, identity[20:36])
         yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
+
+
+def _request_for_all(family: int, states: int, program: bytes | None = None) -> bytes:
+    """Ask for the sockets of TCP in these states; with a program of `program_for`, for those that it accepts."""
+    request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states, bytes(48))
+    if program is not None:
+        request += attribute(_BYTECODE, program)
+    return message(_BY_FAMILY, REQUEST | DUMP, 0, request)
 
 
 def _address(family: int, data: bytes) -> bytes:
