@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_netfilter.conntrack import DELETE, GET, TCP, address_size, encode, ends_of, is_over
+from kubevip_netfilter.conntrack import DELETE, GET, TCP, address_size, encode, ends_of, is_over, transport_of
 from kubevip_netfilter.netlink import ACK, DUMP, REQUEST, attribute
 from kubevip_netfilter.nftables import nested
 
@@ -99,7 +99,7 @@ def listener_among(key: bytes, listeners: Collection[bytes]) -> bytes | None:
 def read(body: bytes) -> Connection:
     """Return a connection, of which `place_of` is known."""
     size = address_size(body)
-    answer, transport, has_ended = 48 + 2 * size, body[28 + 2 * size], is_over(body)
+    answer, transport, has_ended = 48 + 2 * size, transport_of(body), is_over(body)
 
     def end(address_at: int, port_at: int) -> End:
         return ip_address(body[address_at : address_at + size]), int.from_bytes(body[port_at : port_at + 2], "big")

@@ -61,7 +61,7 @@ _FLOW_MS, _FIRST_MS, _CLOSED_MS = {"tcp": 3_600_000, "udp": 120_000}, 5_000, 60_
 #: The sets for answers to probes: a reset for the ACK, a reset for the SYN, a SYN-ACK. A later one says more.
 ANSWERS, ANSWER_SECONDS = ("reached", "refused", "accepted"), 1.0
 
-_FIN, _SYN, _RST, _ACK = 0x01, 0x02, 0x04, 0x10
+_FIN, _SYN, _RST = 0x01, 0x02, 0x04  # as in `segments`, which opens sockets and so cannot be imported here
 _PREROUTING, _OUTPUT = 0, 3
 _PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
 _HOPS_AT = {4: 8, 6: 7}
