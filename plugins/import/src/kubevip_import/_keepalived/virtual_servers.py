@@ -82,11 +82,16 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
     return backends
 
 
-def _return_directly(block: Statement, scheduler: Statement, algorithm: str, draft: Draft) -> Section:
-    """Return the options for a virtual server with `lb_kind DR`."""
+def _read_affinity(block: Statement, algorithm: str, draft: Draft) -> bool:
+    """Return whether the virtual server keeps each client with one real server."""
     if persistence := block.last("persistence_timeout"):
         draft.remark(Fate.CHANGED, persistence, _HASHED)
-    if persistence or algorithm in ("sh", "mh"):
+    return bool(persistence) or algorithm in ("sh", "mh")
+
+
+def _return_directly(block: Statement, scheduler: Statement, algorithm: str, draft: Draft) -> Section:
+    """Return the options for a virtual server with `lb_kind DR`."""
+    if _read_affinity(block, algorithm, draft):
         return {"direct": True, "clientAffinity": True}
     draft.remark(Fate.CHANGED, scheduler, f"a hash of the connection replaces {algorithm}, so all nodes choose alike")
     return {"direct": True}
@@ -96,13 +101,11 @@ def _choose_proxy(
     block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft
 ) -> tuple[str, Section]:
     """Return the proxy that can balance as the virtual server does, and its options."""
-    method, persistence = block.last("lb_kind", "lvs_method"), block.last("persistence_timeout")
+    method = block.last("lb_kind", "lvs_method")
     is_nat = method is None or method.word(1) == "NAT"
     if method and not is_nat:
         draft.lose(method, "kubevip translates addresses: servers see the holder, and have to listen on their own")
-    if persistence:
-        draft.remark(Fate.CHANGED, persistence, _HASHED)
-    if persistence or algorithm in ("sh", "mh"):
+    if _read_affinity(block, algorithm, draft):
         return "nft", {"clientAffinity": True, "masquerade": not is_nat}
     if algorithm in ("lc", "wlc") and protocol == "tcp":
         draft.remark(
