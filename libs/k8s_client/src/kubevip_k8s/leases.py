@@ -57,6 +57,14 @@ def lease_of_service(namespace: str, name: str, annotated: str) -> LeaseName:
     return parse_lease_name(annotated if "/" in annotated else f"{namespace}/{annotated or f'kubevip-{name}'}")
 
 
+def lease_in_use(namespace: str, name: str, annotated: str) -> LeaseName:
+    """Return the Lease by which nodes elect for a Service: its own one if the annotation is no name of a Lease."""
+    try:
+        return lease_of_service(namespace, name, annotated)
+    except ValueError:
+        return lease_of_service(namespace, name, "")
+
+
 def scope_label(base: LeaseName) -> str:
     """Return the value of `SCOPE_LABEL` of the Leases that are derived from `base`."""
     return base.name[:63].rstrip("-.")

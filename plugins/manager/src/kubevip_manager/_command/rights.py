@@ -25,7 +25,7 @@ from kubevip_k8s import (
     open_api,
 )
 from kubevip_k8s.fields import inner, key_of, text
-from kubevip_k8s.leases import lease_of_service, parse_lease_name
+from kubevip_k8s.leases import lease_in_use, parse_lease_name
 from kubevip_k8s.pools import asks_for_dhcp, is_for_class
 from kubevip_manager._config import ManagerConfig
 
@@ -148,10 +148,7 @@ def _needs_of_service(service: JsonObject, scope: str, written: Written) -> Iter
     if source["leasePerService"] and not name:
         yield Need("svc_election", _rights(LEASES, ("get", "update", "create"), namespace))
     elif source["leasePerService"]:
-        try:
-            lease = lease_of_service(namespace, name, text(annotations, "kube-vip.io/leaseName").strip())
-        except ValueError:
-            lease = lease_of_service(namespace, name, "")
+        lease = lease_in_use(namespace, name, text(annotations, "kube-vip.io/leaseName").strip())
         yield _need_of_lease("svc_election", lease)
         for further in written["elections"][source["election"]]["leases"] if is_leased else ():
             yield _need_of_lease("addresses by DHCP", parse_lease_name(further))

@@ -22,7 +22,7 @@ from anyio import CapacityLimiter, move_on_after, sleep, to_thread
 from kubevip import in_background
 from kubevip_k8s import LEASES, NODES, SERVICES, ApiError, Forbidden, NotFound, as_mapping
 from kubevip_k8s.fields import key_of, text
-from kubevip_k8s.leases import lease_of_service, parse_lease_name
+from kubevip_k8s.leases import lease_in_use, parse_lease_name
 from kubevip_manager._node.objects import DHCP_DEVICE, node_addresses, read_service
 
 if TYPE_CHECKING:
@@ -161,10 +161,7 @@ class LeftoverRemover:
                     suspect.is_additional or suspect.device == service.dhcp_device or service.holder in self._names
                 ):
                     continue
-                try:
-                    own = lease_of_service(*key_of(item), service.lease_name)
-                except ValueError:
-                    own = lease_of_service(*key_of(item), "")
+                own = lease_in_use(*key_of(item), service.lease_name)
                 leases.setdefault(suspect, set()).add(parse_lease_name(chosen.lease) if chosen.lease else own)
 
         path = SERVICES.path(next(iter(chosen.namespaces), None))
