@@ -103,7 +103,7 @@ class FirewallAgents:
             section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
             if self._config.only_allocated:  # else a Service of another program may have ports at the same address
                 # A request lists only the first ports, and kube-proxy translates the others.
-                long = (granted[key] for key in granted if len(self._translator.request(key).ports) >= MOST_PORTS)
+                long = (addresses for request, addresses in requests if len(request.ports) >= MOST_PORTS)
                 section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
             desired = with_agent(desired, "port-filter", section)
         return desired
