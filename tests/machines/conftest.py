@@ -4,7 +4,7 @@ The tests of a file build on each other. KEEP_MACHINES=1 leaves the nodes up.
 """
 
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from tests.machines.fleet import LATER, Fleet, build_package
@@ -15,38 +15,37 @@ from kubevip import __version__
 _kept = []  # the programs of nodes that stay up
 
 
-@pytest.fixture(scope="module")
-def machines(tmp_path_factory):
-    """A guest that has just been installed, two members that are only namespaces, and a client."""
+@contextmanager
+def fresh(kind, folder):
+    """Yield machines of a class with no node up, and take their nodes down afterwards."""
     with ExitStack() as started:
-        made = Machines("test", tmp_path_factory.mktemp("machines"), started)
+        made = kind("test", folder, started)
         made.tool("down")
         try:
-            for node in MEMBERS:
-                made.tool("member", node)
-            made.tool("guest", "n1")
             yield made
         finally:
             if os.environ.get("KEEP_MACHINES"):
                 _kept.append(started.pop_all())
             else:
                 made.tool("down")
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory):
+    """A guest that has just been installed, two members that are only namespaces, and a client."""
+    with fresh(Machines, tmp_path_factory.mktemp("machines")) as made:
+        for node in MEMBERS:
+            made.tool("member", node)
+        made.tool("guest", "n1")
+        yield made
 
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
     """Three machines that have just been installed, and a client that is also the administrator's machine."""
-    with ExitStack() as started:
-        made = Fleet("test", tmp_path_factory.mktemp("fleet"), started)
-        made.tool("down")
-        try:
-            made.boot()
-            yield made
-        finally:
-            if os.environ.get("KEEP_MACHINES"):
-                _kept.append(started.pop_all())
-            else:
-                made.tool("down")
+    with fresh(Fleet, tmp_path_factory.mktemp("fleet")) as made:
+        made.boot()
+        yield made
 
 
 @pytest.fixture(scope="session")
