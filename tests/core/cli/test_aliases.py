@@ -7,8 +7,8 @@ import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.core.cli.test_cli import VERSION_LINE
 
-from kubevip import __version__
 from kubevip._cli import status
 from kubevip._cli.main import main
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize("option", ["--version", "-V"])
 def test_kubevip_prints_its_version_when_asked_by_option(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([option]) == 0
-    assert capsys.readouterr().out.split()[:2] == ["kubevip", __version__]
+    assert VERSION_LINE.fullmatch(capsys.readouterr().out)
 
 
 @pytest.mark.parametrize("words", [["status"], ["raft", "keys", "init"], []])

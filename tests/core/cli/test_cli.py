@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
+VERSION_LINE = re.compile(rf"kubevip {re.escape(__version__)}( \(commit [0-9a-f]{{8,}}\))?\n")
+
 
 @pytest.fixture(autouse=True)
 def elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,11 +58,11 @@ def fresh_process(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def test_version_prints_the_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["version"]) == 0
-    assert capsys.readouterr().out.split()[:2] == ["kubevip", __version__]
+    assert VERSION_LINE.fullmatch(capsys.readouterr().out)
 
 
 def test_module_runs_like_the_command() -> None:
-    assert fresh_process("-m", "kubevip", "version").stdout.split()[:2] == ["kubevip", __version__]
+    assert VERSION_LINE.fullmatch(fresh_process("-m", "kubevip", "version").stdout)
 
 
 def test_kubevip_lists_its_commands_when_none_is_given(capsys: pytest.CaptureFixture[str]) -> None:
