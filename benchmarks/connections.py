@@ -1,4 +1,4 @@
-"""What the list of open connections costs: the holder's processor time, and the length of a takeover.
+"""Measures the cost of the list of open connections: the holder's processor time, and the length of a takeover.
 
 Three nodes with raft run in the lab, once with `tellClients` and once without. A client keeps 10,000 idle connections
 to `type: tcp`. The processor time is that of the holder's control process over eight seconds. Then the holder loses its

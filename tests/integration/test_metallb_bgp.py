@@ -1,4 +1,4 @@
-"""What BIRD learns from MetalLB's objects for BGP.
+"""BIRD gets the routes and peerings that MetalLB's objects for BGP describe.
 
 Two routers stay: `outer` peers by eBGP in each family, `inner` by iBGP over IPv4 for both. Scenarios about a peering
 start a third.

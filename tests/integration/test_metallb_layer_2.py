@@ -1,4 +1,4 @@
-"""Which node answers for an address of an L2Advertisement, and on which network."""
+"""An L2Advertisement decides which node answers for an address, and on which network."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Which address a Service gets from MetalLB's pools. A scenario whose name begins with `unlike` is a "Difference"."""
+"""Services get their addresses from MetalLB's pools. A scenario whose name begins with `unlike` is a "Difference"."""
 
 from tests.integration.metallb_site import MARKS, PREFER, REQUIRE, SIX, asking, replay, run, scenario
 

@@ -1,4 +1,4 @@
-"""What the distributions declare is true: each extra does its job alone, and the oldest allowed libraries suffice."""
+"""Each extra does its job when it is installed alone, and kubevip runs with the oldest allowed libraries."""
 
 from __future__ import annotations
 

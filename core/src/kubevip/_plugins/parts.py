@@ -1,4 +1,4 @@
-"""What is installed of kubevip itself: from which commit, and whether all its parts are of one release."""
+"""Finds the commit of the installed kubevip, and its parts that belong to another release."""
 
 import json
 import subprocess

@@ -39,7 +39,7 @@ _FLOW_BYTES = {4: 21, 6: 45}
 
 
 class Wish(NamedTuple):
-    """What a listener wants for its flows."""
+    """Tells the node which flows of a listener to keep, and whether to share them."""
 
     numbers: Collection[bytes]
     """Of the backends whose connections go on."""
