@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
+import math
+import re
 import xml.etree.ElementTree as ET
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from attrs import evolve
 
-from kubevip_lab._chaos import chaos
-from kubevip_lab._chaos.chaos import run_chaos
+from kubevip_lab._chaos.chaos import open_chaos
+from kubevip_lab._chaos.checks import find_unanswered, plan_balancers
 from kubevip_lab._chaos.report import ChaosReport
+from kubevip_lab._chaos.rounds import Round
 from kubevip_lab._chaos.schedule import Step, schedule
-from kubevip_lab._network.lab import VIP, open_lab, plan
+from kubevip_lab._network.lab import open_lab, plan
 from kubevip_lab._network.sandbox import call
 from kubevip_lab._rounds.show import Show
 from kubevip_lab._watch.measure import Overlap, Stretch
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
-    from kubevip_lab._network.lab import Plan
-    from kubevip_lab._network.network import Network
-    from kubevip_lab._network.subject import Subject
 
 ADDRESS = "10.77.0.100"
 NODES = ("n1", "n2", "n3")
@@ -37,15 +36,21 @@ def on_every_node(fault: str, *, lasts: float | None = 0.5) -> list[Step]:
 
 
 @pytest.fixture
-def outcome(
-    prepare_lock_subject: Callable[[Network, Plan, Path], Subject], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Callable[[list[Step]], dict[str, Any]]:
-    def run(steps: list[Step]) -> dict[str, Any]:
-        monkeypatch.setattr(chaos, "schedule", lambda *_: steps)
+def outcome(prepare_lock_subject, tmp_path):
+    """Play a round for each list of faults, and return the report."""
 
-        def body() -> dict[str, Any]:
-            with open_lab(plan(3), lambda network, what: prepare_lock_subject(network, what, tmp_path)) as lab:
-                result = run_chaos(lab, Show(), [VIP], seed=1, seconds=4.5, timeout=15.0)
+    def run(*faults, timeout=30.0):
+        what = plan(3, backends=0)
+        rounds = [Round(number=at, action="faults", nodes=NODES, steps=tuple(it)) for at, it in enumerate(faults, 1)]
+
+        def body():
+            with (
+                open_lab(what, lambda network, what: prepare_lock_subject(network, what, tmp_path)) as lab,
+                open_chaos(lab, what, Show(), tmp_path, timeout=30.0) as chaos,
+            ):
+                chaos.cluster.timeout = timeout
+                chaos.play(rounds, math.inf)
+                result = chaos.report(1)
                 ET.fromstring(result.svg())
                 return result.report()
 
@@ -55,17 +60,10 @@ def outcome(
 
 
 @pytest.mark.netns
-def test_chaos_passes_when_every_death_is_cleaned_up(outcome, monkeypatch) -> None:
-    """Each fault waits for the node before it: on a busy machine a start takes so long that all three would be down."""
-    carry_out = chaos._Timetable.carry_out
-
-    def carry_out_in_turn(timetable, steps, seconds):
-        for step in steps:
-            assert timetable.witness.watch_holders(30.0, lambda: not timetable.witness.missing())
-            carry_out(timetable, [evolve(step, at=0.0, until=step.until and step.until - step.at)], 0.5)
-
-    monkeypatch.setattr(chaos._Timetable, "carry_out", carry_out_in_turn)
-    report = outcome([*on_every_node("term"), Step(at=4.2, fault="kill", node="n1")])
+def test_chaos_passes_when_every_death_is_cleaned_up(outcome) -> None:
+    """Each fault has a round of its own: on a busy machine a start takes so long that all three would be down."""
+    stops = [[Step(at=0.0, fault="term", node=node, until=0.5)] for node in NODES]
+    report = outcome(*stops, [Step(at=0.0, fault="kill", node="n1")])
 
     assert report["two_holders"] == []
     assert report["is_good"], report
@@ -86,6 +84,39 @@ def test_chaos_finds_a_dead_node_that_keeps_its_address(
     assert not report["is_good"]
     assert {each["address"] for each in report["two_holders"]} == {ADDRESS}
     assert max(each["end"] - each["start"] for each in report["two_holders"]) > 0.2
+
+
+@pytest.mark.netns
+def test_chaos_names_the_round_after_which_nobody_answers(outcome, tmp_path) -> None:
+    never_restored = [Step(at=0.0, fault="cut", node=node) for node in NODES]
+    report = outcome([], [*never_restored, Step(at=1.0, fault="move", node="n1", others=("n2",))], [], timeout=1.0)
+
+    failure = f"after 1 s, no node answers for {ADDRESS}"
+    assert not report["is_good"]
+    assert report["trouble"] == f"round 2 (faults n1 n2 n3): {failure}"
+    assert [each["failure"] for each in report["rounds"]] == ["", failure]
+    assert f"FAILED: {failure}" in (tmp_path / "rounds.log").read_text()
+
+
+@pytest.mark.netns
+def test_chaos_notices_a_page_that_no_backend_served(prepare_lock_subject, tmp_path) -> None:
+    """The subject balances nothing: its nodes answer with their own names."""
+
+    def body():
+        with (
+            open_lab(plan(3), lambda network, what: prepare_lock_subject(network, what, tmp_path)) as lab,
+            open_chaos(lab, plan(3, backends=0), Show(), tmp_path, timeout=30.0) as chaos,
+        ):
+            cluster = chaos.cluster
+            (web,) = plan_balancers(plan(3))
+            cluster.balancers = [evolve(web, backends=NODES)]
+            cluster.wait_until_served()
+            return [find_unanswered(cluster.witness, [it], NODES) for it in (web, evolve(web, port=81))]
+
+    wrong, closed = call(body)
+
+    assert re.fullmatch(rf"load balancer web on {ADDRESS}:80 answers 'n.', and its backends are b1, b2, b3", wrong)
+    assert closed == f"load balancer web on {ADDRESS}:81 does not answer: Connection refused"
 
 
 def example(**fields: Any) -> ChaosReport:
@@ -136,6 +167,7 @@ def test_chaos_report_has_what_scripts_read() -> None:
         "seconds": 10.0,
         "nodes": NODES,
         "faults": ["   2.00 s  n1 freeze for 1.00 s", "   5.00 s  n2 kill"],
+        "rounds": [],
         "addresses": [{"address": ADDRESS, "holders": 1, "unheld_percent": 2.0, "longest_ms": 200.0}],
         "two_holders": [{"address": ADDRESS, "hosts": ("n1", "n2"), "start": 4.0, "end": 4.002}],
         "recovery_seconds": 1.25,
@@ -147,7 +179,7 @@ def test_chaos_report_has_what_scripts_read() -> None:
 
 def test_chaos_summary_has_a_line_for_each_fact() -> None:
     assert list(example(overlaps=(TWICE,)).summary()) == [
-        "2 faults in 10 s, seed 7",
+        "0 rounds with 2 faults in 10 s, seed 7",
         "10.77.0.100: changed its holder 1 times; no node held it for 2.0 % of the time, for 200.0 ms at most",
         "TWO HOLDERS of 10.77.0.100: n1 and n2 at 4.0000 s for 2.0 ms",
         "all nodes ready again 1.2 s after the last repair",

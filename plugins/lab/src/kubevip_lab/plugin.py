@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
+import shutil
 from typing import TYPE_CHECKING
 
 from kubevip import Command, hookimpl
@@ -21,6 +23,10 @@ PEER_NAMES = ("keepalived", "kube-vip")
 GROUPS = ("one", "own")
 ELECTIONS = ("raft", "k8s", "etcd", "vrrp")
 TIMINGS = ("default", "fast", "relaxed")
+ACTION_NAMES = (
+    *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
+    *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
+)
 
 INTRODUCTIONS = {
     "demo": "Machines in network namespaces share one virtual IP address, and a client asks for it all the time."
@@ -28,7 +34,8 @@ INTRODUCTIONS = {
     "failover": "The machine that holds the address is hit by a fault, again and again; a client measures the outages.",
     "connections": "Clients keep connections open while the holder is hit. None should hang; direct return loses none.",
     "many": "Three machines hold many addresses. A client measures how fast they move when their machine is lost.",
-    "chaos": "Random faults hit machines and links. No address may ever be held by two machines.",
+    "chaos": "Random faults and random maintenance hit the machines, in rounds. No address may ever be held by two"
+    "\nmachines, and after each round every address and every load balancer has to answer.",
     "idle": "Machines are left alone, to measure what kubevip costs while nothing happens.",
     "load": "All processors are kept busy. No machine should lose an address.",
     "soak": "An address moves again and again. No process should grow, and no page be wrong.",
@@ -115,8 +122,26 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--against", choices=("keepalived",), help="measure this product as well, with an advert every 0.1 s"
     )
 
-    chaos = commands.add_parser("chaos", help="let random faults happen; fail if two nodes ever hold one address")
-    chaos.add_argument("--seed", type=_count(0, 2**32 - 1), metavar="N", help="repeat the faults of an earlier run")
+    chaos = commands.add_parser(
+        "chaos", help="let random faults and maintenance happen; fail if an address has two holders or none"
+    )
+    chaos.add_argument("--seed", type=_count(0, 2**32 - 1), metavar="N", help="repeat the rounds of an earlier run")
+    chaos.add_argument(
+        "--action",
+        action="append",
+        choices=ACTION_NAMES,
+        help="play only this action; may be given more than once; default: all that apply",
+    )
+    chaos.add_argument("--rounds", type=_count(1, 100_000), metavar="N", help="play N rounds, regardless of --seconds")
+    chaos.add_argument(
+        "--upgrade-from",
+        type=_program,
+        metavar="PROGRAM",
+        help="`kubevip` of another installation: the nodes begin with it, are upgraded to this one, and rolled back",
+    )
+    chaos.add_argument(
+        "--interval", type=_seconds, default=0.002, metavar="TIME", help="look for two holders so often; default: 2ms"
+    )
     chaos.add_argument("--vips", type=_count(1, 9), default=3, metavar="N", help="virtual IP addresses; default: 3")
     chaos.add_argument(
         "--picture",
@@ -166,7 +191,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         (failover, 15, "another node took over"),
         (connections, 15, "another node took over"),
         (many, 60, "the nodes hold all addresses"),
-        (chaos, 30, "all nodes take part again"),
+        (chaos, 30, "each step has its result"),
         (idle, 30, "all nodes take part"),
         (load, 30, "all nodes take part"),
         (soak, 300, "all nodes take part again"),
@@ -182,7 +207,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--timing", choices=TIMINGS, default="default", help="of raft, for nodes with files of the native format"
         )
-    for command in (failover, idle, up):
+    for command in (failover, chaos, idle, up):
         command.add_argument(
             "--election",
             choices=ELECTIONS,
@@ -243,6 +268,8 @@ def run(args: argparse.Namespace, client: Client) -> int:
         raise KubevipError("--services needs a Kubernetes API: add --election k8s")
     if args.lab_command == "connections":
         args.fault = args.fault or CONNECTION_FAULTS
+    if args.lab_command == "chaos":
+        args.action = _choose_actions(args)
     if args.format is None:
         args.format = "original" if timing == "default" else "native"
     elif args.format == "original" and timing != "default":
@@ -259,6 +286,34 @@ def run(args: argparse.Namespace, client: Client) -> int:
     from kubevip_lab._commands.run import run_command
 
     return run_command(args)
+
+
+def _choose_actions(args: argparse.Namespace) -> list[str]:
+    """Return the actions of `lab chaos`: those that were named, or all that apply.
+
+    :raises KubevipError: a named action does not apply.
+    """
+    needs: dict[str, str] = {}
+    if args.election != "raft":
+        needs["recover"] = "--election raft"
+    if args.upgrade_from is None:
+        needs |= dict.fromkeys(("upgrade", "rollback"), "--upgrade-from")
+    named: list[str] = args.action or []
+    if "upgrade" not in (named or ACTION_NAMES):
+        needs.setdefault("rollback", "--action upgrade")
+    if "add" not in (named or ACTION_NAMES) and args.nodes == 3:
+        needs["remove"] = "--action add, or more than three nodes"
+    for action in named:
+        if action in needs:
+            raise KubevipError(f"--action {action} needs {needs[action]}")
+    return named or [action for action in ACTION_NAMES if action not in needs]
+
+
+def _program(text: str) -> str:
+    found = shutil.which(text)
+    if found is None:
+        raise argparse.ArgumentTypeError(f"expected a program such as /opt/kubevip/0.2.0/bin/kubevip, got {text!r}")
+    return os.path.abspath(found)
 
 
 def _count(least: int, most: int) -> type[int]:

@@ -1,1 +1,1 @@
-"""Random faults at random times, and the holders of each address meanwhile."""
+"""Random faults and random maintenance, and the holders of each address meanwhile."""

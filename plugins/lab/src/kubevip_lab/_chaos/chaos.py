@@ -1,157 +1,187 @@
-"""`kubevip lab chaos`: random faults for minutes, and whether two nodes ever held an address at one instant."""
+"""`kubevip lab chaos`: rounds of random faults and maintenance.
+
+Two nodes must never hold an address at one instant. After each round one node must answer for each address, and each
+load balancer must serve. The run ends with the first round that fails, because the later rounds need a whole cluster.
+"""
 
 from __future__ import annotations
 
-import subprocess
+import json
 from contextlib import contextmanager
-from heapq import heappop, heappush
-from itertools import count
+from datetime import UTC, datetime
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define, evolve, field
 
+from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip_lab._chaos.report import ChaosReport
-from kubevip_lab._chaos.schedule import schedule
-from kubevip_lab._rounds.faults import FAULTS
-from kubevip_lab._watch.witness import open_witness
+from kubevip_lab._chaos.actions import ACTIONS, move_address, promises_no_refusal
+from kubevip_lab._chaos.checks import plan_balancers
+from kubevip_lab._chaos.cluster import Cluster
+from kubevip_lab._chaos.report import ChaosReport, Outcome
+from kubevip_lab._chaos.rounds import Round
+from kubevip_lab._chaos.timetable import open_timetable
+from kubevip_lab._network.lab import VIP, VIP_PORT
+from kubevip_lab._programs.record import REFUSED
+from kubevip_lab._watch.measure import longest_silence
+from kubevip_lab._watch.watch import Prober
+from kubevip_lab._watch.witness import INTERVAL_SECONDS, open_witness
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Sequence
-    from ipaddress import IPv4Address
+    from collections.abc import Callable, Generator, Iterable
+    from pathlib import Path
 
     from kubevip_lab._chaos.schedule import Step
-    from kubevip_lab._network.lab import Lab
+    from kubevip_lab._network.lab import Lab, Plan
     from kubevip_lab._rounds.show import Show
-    from kubevip_lab._watch.witness import Witness
 
-_STOPS = ("term", "killall", "poweroff")
-_AGAIN_SECONDS = 0.1  # between two looks at a daemon that got SIGTERM
-_STOP_SECONDS = 15.0
-
-
-def run_chaos(
-    lab: Lab, show: Show, vips: Sequence[IPv4Address], *, seed: int, seconds: float, timeout: float
-) -> ChaosReport:
-    """Inject the faults of a seed, repair all damage, wait until the nodes are ready, and return the report.
-
-    :raises KubevipError: when the nodes are not ready within `timeout` seconds at the beginning.
-    """
-    steps = schedule(seed, lab.nodes, seconds, len(vips))
-    with open_witness(lab, vips) as witness:
-        show.report_progress("waiting until every address is held and all nodes are ready")
-        witness.wait_until_ready(timeout)
-        witness.begin()
-        start = monotonic()
-        with _open_timetable(lab, witness, show.report_progress) as timetable:
-            timetable.carry_out(steps, seconds)
-            repaired = monotonic()
-            show.report_progress("all damage is repaired; waiting until all nodes are ready")
-            is_whole = witness.watch_holders(timeout, lambda: not witness.missing())
-        end = monotonic()
-        return ChaosReport(
-            subject=lab.subject.name,
-            nodes=lab.nodes,
-            addresses=tuple(str(vip) for vip in vips),
-            seed=seed,
-            start=start,
-            end=end,
-            steps=tuple(steps),
-            stretches=tuple(witness.stretches()),
-            overlaps=tuple(witness.overlaps()),
-            trouble="" if is_whole else witness.missing(),
-            recovery_seconds=end - repaired,
-            ended=tuple(timetable.ended),
-            late_seconds=witness.late_seconds,
-        )
-
-
-@define
-class _Timetable:
-    """Carries out steps and their repairs. `down` are nodes whose daemon is stopped because a step did so."""
-
-    lab: Lab
-    witness: Witness
-    say: Callable[[str], None]
-    ended: list[str] = field(factory=list[str])
-    down: set[str] = field(factory=set[str])
-    moves: list[subprocess.Popen[bytes]] = field(factory=list[subprocess.Popen[bytes]])
-    _due: list[tuple[float, int, Step, bool]] = field(factory=list[tuple[float, int, "Step", bool]])
-    _order: count[int] = field(factory=count)
-
-    def carry_out(self, steps: Sequence[Step], seconds: float) -> None:
-        """Inject and repair each fault at its time, for `seconds` or as long as the last repair takes."""
-        for step in steps:
-            self._plan(step.at, step, is_repair=False)
-        start = monotonic()
-        while self._due or monotonic() - start < seconds:
-            now = monotonic() - start
-            due = self._due[0][0] if self._due else seconds
-            if now < due:
-                self.witness.watch_holders(due - now)
-                self._look_for_ended()
-                continue
-            _, _, step, is_repair = heappop(self._due)
-            if is_repair:
-                self._repair(step, now)
-            else:
-                self._inject(step, now)
-
-    def _plan(self, at: float, step: Step, *, is_repair: bool) -> None:
-        heappush(self._due, (at, next(self._order), step, is_repair))
-
-    def _inject(self, step: Step, now: float) -> None:
-        self.say(str(step))
-        if step.until is not None:
-            self._plan(max(step.until, now), step, is_repair=True)
-        try:
-            match step.fault:
-                case "partition" | "oneway":
-                    self.lab.network.partition(step.node, step.others, is_one_way=step.fault == "oneway")
-                case "move":
-                    self._move(step)
-                case fault:
-                    if fault in _STOPS:
-                        self.down.add(step.node)
-                    FAULTS[fault].inject(self.lab, step.node)
-        except KubevipError as error:
-            self.say(f"          {error}")  # between a death and the keeper's next start there is nothing to kill
-
-    def _repair(self, step: Step, now: float) -> None:
-        daemon = self.lab.subject.daemons[step.node]
-        if step.fault == "term" and daemon.pid is not None:
-            if step.until is not None and now < step.until + _STOP_SECONDS:
-                self._plan(now + _AGAIN_SECONDS, step, is_repair=True)
-                return
-            self.ended.append(f"{step.node} did not stop within {_STOP_SECONDS:.0f} s")
-            daemon.kill()
-        if step.fault in ("partition", "oneway"):
-            self.lab.network.heal()
-        else:
-            FAULTS[step.fault].repair(self.lab, step.node)
-        if step.fault in _STOPS:
-            self.down.discard(step.node)
-
-    def _move(self, step: Step) -> None:
-        arguments = self.lab.subject.move_command(step.node, step.others[0], step.number)
-        if arguments:
-            self.moves.append(self.lab.network.hosts[step.node].start(arguments))
-
-    def _look_for_ended(self) -> None:
-        for node, daemon in self.lab.subject.daemons.items():
-            if daemon.pid is None and node not in self.down:
-                self.down.add(node)
-                self.ended.append(f"{node} ended by itself with status {daemon.exit_status}")
-                self.say(f"          {self.ended[-1]}")
+_CLIENT_EVERY = 10  # intervals between two requests of the client: a request costs far more than a probe
+_STATUS_SECONDS = 2.0
 
 
 @contextmanager
-def _open_timetable(lab: Lab, witness: Witness, say: Callable[[str], None]) -> Generator[_Timetable]:
-    timetable = _Timetable(lab, witness, say)
-    try:
-        yield timetable
-    finally:
-        for move in timetable.moves:
-            move.kill()
-            move.wait()
+def open_chaos(
+    lab: Lab, plan: Plan, show: Show, directory: Path, *, timeout: float, interval: float = INTERVAL_SECONDS
+) -> Generator[Chaos]:
+    """Watch the addresses inside the block, and yield when all nodes are ready. Each step goes to `rounds.log`.
+
+    :raises KubevipError: when the nodes are not ready within `timeout` seconds.
+    """
+    vips = [VIP + number for number in range(1 + len(plan.more_vips))]
+    client = Prober(interval=interval * _CLIENT_EVERY)
+    with (
+        (directory / "rounds.log").open("w", buffering=1) as log,
+        open_witness(lab, vips, interval=interval) as witness,
+        witness.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
+    ):
+
+        def say(text: str) -> None:
+            show.report_progress(text)
+            log.write(f"{datetime.now(UTC).isoformat(timespec='milliseconds')} {text}\n")
+
+        cluster = Cluster(lab, plan, witness, plan_balancers(plan), timeout, lambda text: say(f"  {text}"))
+        say("waiting until every address is held and all nodes are ready")
+        try:
+            cluster.wait_until_ready()
+        except KubevipError as error:
+            raise KubevipError(f"the nodes were not ready: {error}") from None
+        witness.begin()
+        yield Chaos(cluster, client, directory, cluster.members, say)
+
+
+@define
+class Chaos:
+    """A run, with its results so far. `client` asks the first load balancer all the time. Made by `open_chaos`."""
+
+    cluster: Cluster
+    client: Prober
+    directory: Path
+    first_members: tuple[str, ...]
+    say: Callable[[str], None]
+    _start: float = field(factory=monotonic)
+    _outcomes: list[Outcome] = field(factory=list[Outcome])
+    _steps: list[Step] = field(factory=list["Step"])
+    _ended: list[str] = field(factory=list[str])
+    _recovery_seconds: float = 0.0
+
+    def play(self, rounds: Iterable[Round], seconds: float, *, ends_with_failover: bool = False) -> None:
+        """Play rounds until one fails, and begin none after `seconds`.
+
+        :param ends_with_failover: prove in one more round that each member can hold.
+        """
+        for this in rounds:
+            if not self._play_round(this):
+                return
+            if monotonic() - self._start >= seconds:
+                break
+        if ends_with_failover and self._outcomes[-1].round.action != "failover":
+            self._play_round(Round(number=len(self._outcomes) + 1, action="failover", nodes=self.cluster.members))
+
+    def report(self, seed: int) -> ChaosReport:
+        """Return the results so far."""
+        witness = self.cluster.witness
+        return ChaosReport(
+            subject=self.cluster.lab.subject.name,
+            nodes=self.first_members,
+            addresses=tuple(str(vip) for vip in witness.vips),
+            seed=seed,
+            start=self._start,
+            end=monotonic(),
+            steps=tuple(self._steps),
+            rounds=tuple(self._outcomes),
+            stretches=tuple(witness.stretches()),
+            overlaps=tuple(witness.overlaps()),
+            trouble=next((f"{it.round}: {it.failure}" for it in self._outcomes if it.failure), ""),
+            recovery_seconds=self._recovery_seconds,
+            ended=tuple(self._ended),
+            late_seconds=witness.late_seconds,
+        )
+
+    def _play_round(self, this: Round) -> bool:
+        """Carry out a round and check its result; return whether it passed."""
+        self.say(str(this))
+        start = monotonic()
+        self.client.forget(start)
+        failure = self._carry_out(this)
+        end = monotonic()
+        refused = sum(it.sent >= start for it in self.client.since(start, REFUSED))
+        if not failure and refused and promises_no_refusal(self.cluster, this.action):
+            failure = f"{refused} connections to {VIP}:{VIP_PORT} were refused or reset"
+        for overlap in self.cluster.witness.overlaps()[:1]:
+            failure = f"{' and '.join(overlap.hosts)} held {overlap.address} at the same time"
+        outcome = Outcome(
+            round=this,
+            at=start - self._start,
+            seconds=end - start,
+            outage_seconds=longest_silence(self.client.since(start), start, end).seconds,
+            refused=refused,
+            failure=failure,
+        )
+        self._outcomes.append(outcome)
+        self.say(f"  {outcome.describe()}")
+        if failure:
+            self._save_statuses()
+        return not failure
+
+    def _carry_out(self, this: Round) -> str:
+        """Return why the round failed, or ""."""
+        cluster = self.cluster
+        try:
+            if this.is_holder:
+                move_address(cluster, this.address, this.nodes[0])
+            if this.action == "faults":
+                self._inject_faults(this)
+            else:
+                ACTIONS[this.action](cluster, this)
+        except KubevipError as error:
+            unanswered = cluster.find_unanswered()
+            return str(error) if unanswered in str(error) else f"{error}; {unanswered}"
+        repaired = monotonic()
+        try:
+            cluster.wait_until_ready()
+        except KubevipError as error:
+            return str(error)
+        finally:
+            self._recovery_seconds = monotonic() - repaired
+        return ""
+
+    def _inject_faults(self, this: Round) -> None:
+        offset = monotonic() - self._start
+        for step in this.steps:
+            until = None if step.until is None else step.until + offset
+            self._steps.append(evolve(step, at=step.at + offset, until=until))
+        with open_timetable(self.cluster.lab, self.cluster.witness, self.cluster.say) as timetable:
+            timetable.carry_out(this.steps)
+        self._ended += timetable.ended
+        if timetable.ended:
+            raise KubevipError(timetable.ended[0])
+
+    def _save_statuses(self) -> None:
+        """Write each member's status beside the logs, as evidence of a failure."""
+        for node in self.cluster.members:
+            try:
+                status = Client(self.directory / node, timeout_seconds=_STATUS_SECONDS).request("status")
+            except KubevipError as error:
+                status = {"error": str(error)}
+            (self.directory / f"{node}-status.json").write_text(json.dumps(status, indent=2))

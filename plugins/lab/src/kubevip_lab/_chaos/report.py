@@ -1,8 +1,8 @@
-"""The report of a run of random faults: a verdict, figures, a picture of each address and its holders. Pure."""
+"""The report of a run of `lab chaos`: a verdict, figures, a picture of each address and its holders. Pure."""
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import cycle, pairwise
 from typing import TYPE_CHECKING
 
 from attrs import asdict, frozen
@@ -14,6 +14,7 @@ from kubevip_lab._watch.measure import longest_gap
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from kubevip_lab._chaos.rounds import Round
     from kubevip_lab._chaos.schedule import Step
     from kubevip_lab._watch.measure import Overlap, Stretch
 
@@ -33,11 +34,47 @@ _RED = "#ff0000"
 
 
 @frozen(kw_only=True)
+class Outcome:
+    """The result of a round that began `at` seconds after the start of the run. `failure` is "" if it passed.
+
+    A client of the first load balancer had no answer for at most `outage_seconds`, and `refused` of its connections
+    were refused or reset.
+    """
+
+    round: Round
+    at: float
+    seconds: float
+    outage_seconds: float
+    refused: int
+    failure: str
+
+    def describe(self) -> str:
+        """Return the result in one line."""
+        if self.failure:
+            return f"FAILED: {self.failure}"
+        return f"passed; longest wait of the client {self.outage_seconds * 1000:.0f} ms, {self.refused} refused"
+
+    def report(self) -> dict[str, object]:
+        """Return the round as `--json` prints it."""
+        return {
+            "round": self.round.number,
+            "action": self.round.action,
+            "nodes": self.round.nodes,
+            "at": round(self.at, 2),
+            "seconds": round(self.seconds, 2),
+            "outage_ms": round(self.outage_seconds * 1000, 1),
+            "refused": self.refused,
+            "failure": self.failure,
+        }
+
+
+@frozen(kw_only=True)
 class ChaosReport(Result):
     """The observations between `start` and `end`, readings of one clock in seconds.
 
-    `trouble` says why the nodes were not ready at the end, "" when all nodes were ready again, `recovery_seconds` after
-    the last repair; `ended` names daemons that ended by themselves, or did not end on SIGTERM.
+    `nodes` are the members at the beginning. `trouble` names the round that failed, and why; it is "" when all nodes
+    were ready again, `recovery_seconds` after the last repair. `ended` names daemons that ended by themselves during
+    random faults, or did not end on SIGTERM.
     """
 
     subject: str
@@ -53,10 +90,11 @@ class ChaosReport(Result):
     recovery_seconds: float
     ended: tuple[str, ...]
     late_seconds: float
+    rounds: tuple[Outcome, ...] = ()
 
     @property
     def is_good(self) -> bool:
-        """Whether two nodes never held an address, all daemons ran on, and all nodes were ready again."""
+        """Whether two nodes never held an address, all daemons ran on, and every round passed."""
         return not self.overlaps and not self.ended and not self.trouble
 
     @property
@@ -73,6 +111,7 @@ class ChaosReport(Result):
             "seconds": round(self.seconds, 1),
             "nodes": self.nodes,
             "faults": [str(step) for step in self.steps],
+            "rounds": [outcome.report() for outcome in self.rounds],
             "addresses": [self._about(address) for address in self.addresses],
             "two_holders": [
                 {**asdict(each), "start": round(each.start - self.start, 4), "end": round(each.end - self.start, 4)}
@@ -86,7 +125,7 @@ class ChaosReport(Result):
 
     def summary(self) -> Iterator[str]:
         """Yield the lines of a summary for people."""
-        yield f"{len(self.steps)} faults in {self.seconds:.0f} s, seed {self.seed}"
+        yield f"{len(self.rounds)} rounds with {len(self.steps)} faults in {self.seconds:.0f} s, seed {self.seed}"
         for address in self.addresses:
             about = self._about(address)
             yield (
@@ -98,7 +137,7 @@ class ChaosReport(Result):
             yield f"TWO HOLDERS of {each.address}: {hosts} at {at:.4f} s for {each.seconds * 1000:.1f} ms"
         yield from self.ended
         if self.trouble:
-            yield f"the nodes were not ready again within {self.recovery_seconds:.0f} s: {self.trouble}"
+            yield f"FAILED in {self.trouble}"
         else:
             yield f"all nodes ready again {self.recovery_seconds:.1f} s after the last repair"
         yield (
@@ -119,14 +158,17 @@ class ChaosReport(Result):
         }
 
     def svg(self) -> str:
-        """Return the picture: which node held each address when, and the faults."""
-        colours = dict(zip(self.nodes, _COLOURS, strict=False))
+        """Return the picture: which node held each address when, the faults, and the rounds."""
+        nodes = sorted({*self.nodes, *(node for outcome in self.rounds for node in outcome.round.nodes)})
+        colours = dict(zip(nodes, cycle(_COLOURS), strict=False))
         panels = [
-            Panel(title=address, rows=tuple(self._holding_row(address, node, colours[node]) for node in self.nodes))
+            Panel(title=address, rows=tuple(self._holding_row(address, node, colours[node]) for node in nodes))
             for address in self.addresses
         ]
         legend = tuple((colour, fault) for fault, colour in _FAULT_COLOURS.items())
-        panels.append(Panel(title="faults", rows=tuple(self._fault_row(node) for node in self.nodes), legend=legend))
+        panels.append(Panel(title="faults", rows=tuple(self._fault_row(node) for node in nodes), legend=legend))
+        actions = sorted({outcome.round.action for outcome in self.rounds})
+        panels.append(Panel(title="rounds", rows=tuple(self._round_row(action) for action in actions)))
         title = f"{self.subject}, seed {self.seed}: " + ("two holders" if self.overlaps else "never two holders")
         return picture(title, tuple(panels), self.seconds)
 
@@ -142,6 +184,14 @@ class ChaosReport(Result):
             if each.address == address and node in each.hosts
         ]
         return Row(label=node, bars=(*held, *twice))
+
+    def _round_row(self, action: str) -> Row:
+        bars = [
+            Bar(start=it.at, end=it.at + it.seconds, colour=_RED if it.failure else _COLOURS[0], text=str(it.round))
+            for it in self.rounds
+            if it.round.action == action
+        ]
+        return Row(label=action, bars=tuple(bars))
 
     def _fault_row(self, node: str) -> Row:
         bars = [

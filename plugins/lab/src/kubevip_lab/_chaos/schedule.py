@@ -30,7 +30,7 @@ _LAYERS = {
     "processes": ("term", "kill", "killall", "freeze", "poweroff"),
     "link": ("cut", "partition", "oneway", "poweroff"),
 }
-_PARTITIONS = ("partition", "oneway")
+PARTITIONS = ("partition", "oneway")
 _REPAIR_THEMSELVES = ("kill", "move")
 _PAUSE_SECONDS = 0.5  # between two tries, on average; those that find their node busy come to nothing
 _SHORTEST_SECONDS, _LONGEST_SECONDS = 0.05, 5.0
@@ -72,7 +72,7 @@ def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1
         until = None if fault in _REPAIR_THEMSELVES else min(at + _length(random), seconds)
         others = _others(random, fault, [each for each in nodes if each != node])
         needed = [f"{what} {node}" for what, faults in _LAYERS.items() if fault in faults]
-        if fault in _PARTITIONS:
+        if fault in PARTITIONS:
             needed.append("partition")
         number = random.randrange(addresses) if fault == "move" else 0
         if all(busy.get(each, 0.0) <= at for each in needed):
@@ -87,7 +87,7 @@ def _others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
     chosen = random.sample(rest, random.randint(1, len(rest)))
     if fault == "move":
         return (chosen[0],)
-    return tuple(sorted(chosen)) if fault in _PARTITIONS else ()
+    return tuple(sorted(chosen)) if fault in PARTITIONS else ()
 
 
 def _length(random: Random) -> float:

@@ -114,7 +114,7 @@ def _in_sandbox(args: argparse.Namespace, directory: Path) -> dict[str, Any]:
 
 def _copy_logs(directory: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
-    for path in (*directory.rglob("*.log"), *directory.rglob("round-*.txt")):
+    for path in (*directory.rglob("*.log"), *directory.rglob("round-*.txt"), *directory.glob("*-status.json")):
         place = target / path.relative_to(directory)
         place.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, place)

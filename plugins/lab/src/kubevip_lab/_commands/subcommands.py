@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import signal
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from ipaddress import IPv4Network
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from attrs import evolve
 
 from kubevip.errors import KubevipError
-from kubevip_lab._chaos.chaos import run_chaos
+from kubevip_lab._chaos.chaos import open_chaos
+from kubevip_lab._chaos.checks import plan_balancers
+from kubevip_lab._chaos.rounds import plan_rounds
 from kubevip_lab._commands.connections import PORTS, download_through_power_cut, measure_connections, with_ways
 from kubevip_lab._commands.demo import TIMEOUT_SECONDS, demonstrate
 from kubevip_lab._commands.idle import measure_at_rest
@@ -30,7 +34,7 @@ from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.bird import ROUTER_ADDRESS, open_router
 from kubevip_lab._subjects.etcd_server import open_etcd_server
 from kubevip_lab._subjects.keepalived import USUAL_SECONDS, prepare_keepalived
-from kubevip_lab._subjects.kubevip import prepare_kubevip
+from kubevip_lab._subjects.kubevip import THIS_INSTALLATION, prepare_kubevip
 from kubevip_lab._subjects.nginx import open_nginx
 from kubevip_lab._subjects.peers import PEERS
 
@@ -176,16 +180,22 @@ def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Let random faults happen; always write the picture."""
+    """Play rounds of random faults and maintenance; always write the picture."""
     seed = int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed
-    what = plan(args.nodes, vips=args.vips)
-    vips = [VIP + index for index in range(args.vips)]
+    is_vrrp = args.election == "vrrp"  # one virtual router elects for one group
+    what = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp)
+    what = evolve(what, more_balancers=tuple(balancer.write(what) for balancer in plan_balancers(what)[1:]))
     show.report_progress(look_at_machine(directory).describe())
     with _lab(args, what, directory, show.report_progress) as lab:
-        show.report_progress(
-            f"seed {seed}: `--seed {seed} --nodes {args.nodes} --vips {args.vips}` gives the same faults again"
-        )
-        result = run_chaos(lab, show, vips, seed=seed, seconds=args.seconds, timeout=args.timeout)
+        show.report_progress(f"seed {seed}: `--seed {seed}` with the same options gives the same rounds again")
+        spare = lab.add_spare()
+        for node in lab.nodes:
+            lab.network.forward(node)  # for `proxy: nft`
+        rounds = plan_rounds(seed, args.action, [*what.nodes], spare, addresses=args.vips, election=args.election)
+        seconds = math.inf if args.rounds else args.seconds
+        with open_chaos(lab, what, show, directory, timeout=args.timeout, interval=args.interval) as run:
+            run.play(islice(rounds, args.rounds), seconds, ends_with_failover="failover" in args.action)
+            result = run.report(seed)
     Path(args.picture).write_text(result.svg())
     show.report_progress(f"{args.picture} shows which node held each address when")
     return result
@@ -243,6 +253,7 @@ def _lab(
         file = getattr(args, "config", None)
         timing = getattr(args, "timing", "default")
         config = Path(file).resolve() if file else None
+        earlier = getattr(args, "upgrade_from", None)
         return prepare_kubevip(
             network,
             what,
@@ -253,6 +264,7 @@ def _lab(
             is_insecure=args.insecure,
             kubeconfig=kubeconfig,
             etcd=etcd,
+            program=(earlier,) if earlier else THIS_INSTALLATION,
         )
 
     with stack, open_lab(what, make) as lab, open_nginx(lab, directory) if what.follows_nginx else nullcontext():

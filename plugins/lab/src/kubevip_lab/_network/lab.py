@@ -26,6 +26,7 @@ VIP_PORT = 80
 BACKEND_PORT = 8080
 CLIENT, WATCHER = "client", "watch"
 _FIRST_NODE, _FIRST_BACKEND = 11, 21
+_OTHER_ADDRESSES = 32  # one bit of the address: .11 becomes .43, and .43 becomes .11
 
 
 @define
@@ -73,6 +74,11 @@ def plan(
     )
 
 
+def other_address(address: IPv4Address) -> IPv4Address:
+    """Return the address to which a node can change. No other host has it."""
+    return IPv4Address(int(address) ^ _OTHER_ADDRESSES)
+
+
 @define
 class Lab:
     """A network with a subject on its nodes. Made by `open_lab`."""
@@ -92,6 +98,13 @@ class Lab:
     def watcher(self) -> Host:
         """The host that asks who has the virtual IP; the client's own probes would refresh its neighbour table."""
         return self.network.hosts[WATCHER]
+
+    def add_spare(self) -> str:
+        """Add the host of one more node, on which nothing runs; return its name."""
+        name = f"n{len(self.nodes) + 1}"
+        self.network.add_host(name, SUBNET[_FIRST_NODE + len(self.nodes)])
+        self.nodes = (*self.nodes, name)
+        return name
 
     def node_of(self, mac: str) -> str | None:
         """Return the host whose hardware address, in hex without colons, is `mac`."""

@@ -47,6 +47,7 @@ _ETH_P_ARP = 0x0806
 _IFA_F_NODAD = 0x02  # linux/if_addr.h: the kernel asks no neighbour whether it has the address
 _BRIDGE = "switch"
 _TABLE = "lab"
+_NFPROTO_UNSPEC = 0
 _NFPROTO_INET, _NFPROTO_BRIDGE = 1, 7
 _META_IIFNAME, _META_OIFNAME = 6, 7
 _NF_DROP, _NF_ACCEPT = 0, 1
@@ -69,19 +70,27 @@ class Network:
             raise ValueError(f"host {name} with {address}: not a new host of {SUBNET}")
         mac = "02:00:" + ":".join(f"{octet:02x}" for octet in address.packed)
         host = Host(name=name, address=address, mac=mac, namespace=_new_namespace())
-        with _translated(f"add host {name}"):
-            self._route.link(
-                "add", ifname=name, kind="veth", peer={"ifname": DEVICE, "net_ns_fd": host.namespace, "address": mac}
-            )
-            self._route.link("set", index=self._port(name), master=self._bridge, state="up")
+        self.plug(host)
+        return host
+
+    def plug(self, host: Host) -> None:
+        """Create a host's interface, with the addresses that `host` names; its link is up."""
+        with _translated(f"add host {host.name}"):
+            peer = {"ifname": DEVICE, "net_ns_fd": host.namespace, "address": host.mac}
+            self._route.link("add", ifname=host.name, kind="veth", peer=peer)
+            self._route.link("set", index=self._port(host.name), master=self._bridge, state="up")
             with host.netlink() as inside:
                 _apply(_SETTINGS)
                 device = inside.link_lookup(ifname=DEVICE)[0]
-                inside.addr("add", index=device, address=str(address), prefixlen=SUBNET.prefixlen)
+                inside.addr("add", index=device, address=str(host.address), prefixlen=SUBNET.prefixlen)
                 inside.link("set", index=device, state="up")
                 inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
-        self.hosts[name] = host
-        return host
+        self.hosts[host.name] = host
+
+    def unplug(self, name: str) -> None:
+        """Delete the host's interface, and with it its addresses and routes."""
+        with _translated(f"delete the interface of {name}"):
+            self._route.link("del", index=self._port(name))
 
     def add_ipv6(self, name: str) -> None:
         """Give the host an IPv6 address as well."""
@@ -156,6 +165,16 @@ class Network:
                 address = ip_address(message.get_attr("IFA_ADDRESS"))
                 if address not in (host.address, host.ipv6_address) and not address.is_link_local:
                     inside.addr("del", index=device, address=str(address), prefixlen=message["prefixlen"])
+
+    def flush_firewall(self, name: str) -> None:
+        """Delete all of the host's tables in nf_tables, by the request that `nft flush ruleset` sends."""
+        with _translated(f"flush the firewall of {name}"), self.hosts[name].entered(), _nft(_NFPROTO_UNSPEC) as nft:
+            nft.table("del")
+
+    def has_firewall(self, name: str) -> bool:
+        """Return whether the host has a table in nf_tables."""
+        with _translated(f"read the firewall of {name}"), self.hosts[name].entered(), _nft(_NFPROTO_UNSPEC) as nft:
+            return bool([*nft.get_tables()])
 
     def partition(self, name: str, others: Iterable[str], *, is_one_way: bool = False) -> None:
         """Drop every frame between the host and `others`; the remaining hosts still reach both sides.

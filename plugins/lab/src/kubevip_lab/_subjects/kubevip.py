@@ -22,12 +22,17 @@ from kubevip_lab._subjects.nginx import pid_file
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from kubevip.status import Status
+    from kubevip_lab._network.host import Host
     from kubevip_lab._network.lab import Plan
     from kubevip_lab._network.network import Network
 
 Format = Literal["original", "native"]
 
 LEASE = "kube-system/plndr-svcs-lock"
+
+THIS_INSTALLATION = (sys.executable, "-m", "kubevip_keeper")
+"""The command `kubevip` of the installation that runs the lab."""
 
 _STATUS_SECONDS = 2.0
 
@@ -59,6 +64,57 @@ class Counters:
         ]
 
 
+@frozen(kw_only=True)
+class Setup:
+    """How the nodes are installed; `prepare_kubevip` explains the fields. `keys` has a directory for each node."""
+
+    directory: Path
+    program: tuple[str, ...]
+    election: str
+    form: Format
+    config: Path | None
+    timing: str
+    keys: Path | None
+    kubeconfig: Path | None
+    etcd: str | None
+
+    def write_file(self, plan: Plan, node: str) -> Path:
+        """Write a node's configuration, so that a running daemon never reads half of it; return its path."""
+        pki = None if self.keys is None else self.keys / node
+        nginx = pid_file(self.directory, node) if plan.follows_nginx else None
+        draft = self.directory / f"{node}.new"
+        if self.form == "original" and self.election == "raft" and nginx is None:  # it has no word for either
+            draft.write_text(original_file(plan, node, pki))
+        else:
+            draft.write_text(native_file(plan, self.timing, pki, self.kubeconfig, self.etcd, nginx))
+        return draft.replace(self.directory / f"{node}.yaml")
+
+    def add_keys(self, node: str) -> None:
+        """Make the certificate of a further node, if the nodes use certificates and it has none."""
+        if self.keys is not None and not (self.keys / node).exists():
+            _run_keys_command("add", node, "--out", str(self.keys))
+
+    def make_environment(self, node: str) -> dict[str, str]:
+        """Return the environment in which a command finds the node's daemon."""
+        return {**os.environ, "KUBEVIP_STATE_DIR": str(self.directory / node)}
+
+    def make_daemon(self, plan: Plan, host: Host, program: tuple[str, ...]) -> Daemon:
+        """Return the daemon of a node, not started."""
+        node = host.name
+        arguments = [*program, "run", "--config", str(self.config or self.directory / f"{node}.yaml")]
+        arguments += ["--state-dir", str(self.directory / node), "--node", node]
+        if self.config is None:  # a user's file may name any plugin
+            plugins = [self.election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers]
+            plugins += ["bgp"] if plan.is_routed else []
+            plugins += ["http", "nft"] if plan.more_balancers else []
+            arguments += ["--plugins", ",".join(plugins)]
+        if self.keys is None and self.election == "raft":
+            arguments.append("--insecure")
+        # Unbuffered, so that the log of a killed process is complete.
+        environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+        return Daemon(host=host, arguments=arguments, log=self.directory / f"{node}.log", environment=environment)
+
+
 @define
 class Kubevip(Subject):
     """One `kubevip run` a node; its file, log and state directory are `NODE.yaml`, `NODE.log` and `NODE/`."""
@@ -68,6 +124,14 @@ class Kubevip(Subject):
     files: list[Path] = field(factory=list["Path"])
     services: int = 0
     listeners: int = 0
+    setup: Setup | None = None
+
+    def read_status(self, node: str) -> Status:
+        """Return a node's status.
+
+        :raises KubevipError: its daemon does not answer.
+        """
+        return read_status(Client(self.state[node], timeout_seconds=_STATUS_SECONDS).request("status"))
 
     def control_process(self, node: str) -> int | None:
         """Return the keeper's child that runs kubevip; others are orphans that it adopted."""
@@ -127,14 +191,16 @@ class Kubevip(Subject):
     def trouble(self) -> str:
         """Return which node does not follow or lead, or "" when all do and agree on who holds each group."""
         leaders: dict[str, set[str]] = {}
-        for node, place in self.state.items():
+        for node in self.state:
             try:
-                status = read_status(Client(place, timeout_seconds=_STATUS_SECONDS).request("status"))
+                status = self.read_status(node)
             except (NoDaemonError, ControlError) as error:
                 return f"{node}: {error}"
             for election in status.elections:
                 if election.voters_heard != election.voters:
                     return f"{node} hears {election.voters_heard} of {election.voters} members of {election.name}"
+                if election.waiting:
+                    return f"{node} does not take part in {election.name}: {election.waiting}"
             if down := [it for it in status.peers if it.state != "established"]:
                 return f"{node} does not peer with the router: {down[0].problem or 'connecting'}"
             if len(status.vips) < self.services:
@@ -166,6 +232,7 @@ def prepare_kubevip(
     is_insecure: bool = False,
     kubeconfig: Path | None = None,
     etcd: str | None = None,
+    program: tuple[str, ...] = THIS_INSTALLATION,
 ) -> Kubevip:
     """Write the nodes' files below `directory` and return the subject, not started.
 
@@ -174,40 +241,30 @@ def prepare_kubevip(
 
     `timing` is raft's, for the native format: the original one has no word for it. `config` is a file to be used by
     all nodes instead of generated ones; it says itself where its keys are. The generated ones use keys that are made
-    for this run, unless `is_insecure`.
+    for this run, unless `is_insecure`. `program` is the command `kubevip` that the nodes run.
 
     :raises KubevipError: when no keys can be made.
     """
-    subject = Kubevip(services=plan.services, listeners=plan.services if plan.balances_services else 0)
     election = _choose_election(plan, kubeconfig, etcd)
     speaks_raft = config is None and election == "raft" and len(plan.nodes) > 1
-    keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
-    plugins = ",".join((election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers))
-    plugins += ",bgp" if plan.is_routed else ""
-    plugins += ",http,nft" if plan.more_balancers else ""
-    # Unbuffered, so that the log of a killed process is complete.
-    environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+    setup = Setup(
+        directory=directory,
+        program=program,
+        election=election,
+        form=form,
+        config=config,
+        timing=timing,
+        keys=make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None,
+        kubeconfig=kubeconfig,
+        etcd=etcd,
+    )
+    subject = Kubevip(services=plan.services, listeners=plan.services if plan.balances_services else 0, setup=setup)
     for node in plan.nodes:
-        file = config or directory / f"{node}.yaml"
         if config is None:
-            pki = None if keys is None else keys / node
-            nginx = pid_file(directory, node) if plan.follows_nginx else None
-            if form == "original" and election == "raft" and nginx is None:  # it has no word for either
-                file.write_text(original_file(plan, node, pki))
-            else:
-                file.write_text(native_file(plan, timing, pki, kubeconfig, etcd, nginx))
-            subject.files.append(file)
-        place = subject.state[node] = directory / node
-        place.mkdir(mode=0o700, exist_ok=True)
-        arguments = [sys.executable, "-m", "kubevip_keeper", "run", "--config", str(file)]
-        arguments += ["--state-dir", str(place), "--node", node]
-        if config is None:  # a user's file may name any plugin
-            arguments += ["--plugins", plugins]
-        if keys is None and election == "raft":
-            arguments.append("--insecure")
-        subject.daemons[node] = Daemon(
-            host=network.hosts[node], arguments=arguments, log=directory / f"{node}.log", environment=environment
-        )
+            subject.files.append(setup.write_file(plan, node))
+        subject.state[node] = directory / node
+        subject.state[node].mkdir(mode=0o700, exist_ok=True)
+        subject.daemons[node] = setup.make_daemon(plan, network.hosts[node], program)
     return subject
 
 
@@ -220,14 +277,15 @@ def make_keys(plan: Plan, folder: Path) -> Path:
 
     :raises KubevipError: when that fails.
     """
-    if folder.exists():
-        return folder
-    arguments = [sys.executable, "-m", "kubevip", "raft", "keys", "init"]
-    arguments += ["--members", ",".join(plan.nodes), "--out", str(folder)]
-    made = subprocess.run(arguments, capture_output=True, text=True, check=False)
+    if not folder.exists():
+        _run_keys_command("init", "--members", ",".join(plan.nodes), "--out", str(folder))
+    return folder
+
+
+def _run_keys_command(*words: str) -> None:
+    made = subprocess.run([*THIS_INSTALLATION, "raft", "keys", *words], capture_output=True, text=True, check=False)
     if made.returncode:
         raise KubevipError(f"cannot make keys for the nodes: {made.stderr.strip()}; --insecure runs without keys")
-    return folder
 
 
 def original_file(plan: Plan, node: str, pki: Path | None = None) -> str:

@@ -23,6 +23,7 @@ INTERVAL_SECONDS = 0.002
 _SPY_EVERY = 2
 _COLLECT_SECONDS = 0.25
 _STEADY_SECONDS = 0.3
+_STEADY_PROBES = 3
 _WIRE_TOLERANCE_SECONDS = 0.005  # so long an answer may wait in the switch; one to a spy has no such way
 
 
@@ -44,6 +45,7 @@ class Witness:
     wire: Tracker = field(factory=Tracker)
     late_seconds: float = 0.0
     _latest: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
+    _collected_at: float = 0.0
 
     def watch_holders(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
         """Watch for some time, or until `until` holds, which is asked now and then; returns whether it did."""
@@ -70,11 +72,15 @@ class Witness:
     def missing(self) -> str:
         """Return the obstacle, or "" when one node answers for every address on the wire and all nodes take part."""
         for vip in self.vips:
-            start = monotonic() - _STEADY_SECONDS
-            holders = [host for (about, host), at in self._latest.items() if about == str(vip) and at > start]
+            holders = self.find_holders(vip)
             if len(holders) != 1:
                 return f"{len(holders)} nodes answer for {vip}"
         return self.lab.subject.trouble()
+
+    def find_holders(self, vip: IPv4Address) -> list[str]:
+        """Return the hosts that answered for an address on the wire in the last moments that were watched."""
+        start = self._collected_at - max(_STEADY_SECONDS, _STEADY_PROBES * self.watch.interval)
+        return [host for (about, host), at in self._latest.items() if about == str(vip) and at > start]
 
     def overlaps(self) -> list[Overlap]:
         """Return all instants at which two nodes held an address."""
@@ -85,6 +91,7 @@ class Witness:
         return self.held.stretches()
 
     def _collect(self) -> None:
+        self._collected_at = monotonic()
         for name, (kind, node, about) in self.askers.items():
             prober = self.watch.probers[name]
             for answer in prober.records[ANSWERED]:
@@ -99,12 +106,15 @@ class Witness:
 
 
 @contextmanager
-def open_witness(lab: Lab, vips: Sequence[IPv4Address], *, asks_own: bool = False) -> Generator[Witness]:
+def open_witness(
+    lab: Lab, vips: Sequence[IPv4Address], *, asks_own: bool = False, interval: float = INTERVAL_SECONDS
+) -> Generator[Witness]:
     """Give every node a second device, and ask for the addresses inside the block.
 
     :param asks_own: ask each node for its own address as well, on the same way at the same time.
+    :param interval: seconds between two probes on the wire.
     """
-    watch = Watch(client=lab.client, address=vips[0], port=0, interval=INTERVAL_SECONDS)
+    watch = Watch(client=lab.client, address=vips[0], port=0, interval=interval)
     asking, askers = list[Asking](), dict[str, tuple[str, str, str]]()
 
     def ask(kind: str, node: str, address: IPv4Address) -> None:

@@ -1,0 +1,262 @@
+"""What operators do to a cluster, each with the steps that the manual gives.
+
+An action begins with a cluster in which all members take part. It checks the service wherever the manual promises
+one, and raises a `KubevipError` if a step fails. The caller checks the result of the last step.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from attrs import evolve
+
+from kubevip_lab._chaos.checks import plan_edit
+from kubevip_lab._network.lab import other_address
+from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from kubevip_lab._chaos.cluster import Cluster
+    from kubevip_lab._chaos.rounds import Round
+
+_HOT_UPGRADE = ("raft", "vrrp")  # the other elections need a restart
+
+
+def promises_no_refusal(cluster: Cluster, action: str) -> bool:
+    """Return whether the manual promises that an action refuses no connection."""
+    if action in ("upgrade", "rollback"):
+        return cluster.setup.election in _HOT_UPGRADE
+    return action in ("edit", "reload")
+
+
+def move_address(cluster: Cluster, address: int, node: str) -> None:
+    """Make a node the holder of the virtual IP with this number. VRRP has no command for that: the others drain."""
+    vip = cluster.witness.vips[address]
+    holders = cluster.witness.find_holders(vip)
+    if holders == [node]:
+        return
+    others = cluster.list_others([node])
+    is_vrrp = cluster.setup.election == "vrrp"
+    if is_vrrp:
+        for other in others:
+            cluster.run(other, "drain")
+    else:
+        cluster.run_until_accepted((holders or others)[0], "move", cluster.name_group(address), node)
+    cluster.wait_for(lambda: "" if cluster.witness.find_holders(vip) == [node] else f"{node} does not answer for {vip}")
+    cluster.wait_until_served()
+    if is_vrrp:
+        for other in others:
+            cluster.run(other, "drain", "--undo")
+
+
+def _move(cluster: Cluster, this: Round) -> None:
+    move_address(cluster, this.address, this.nodes[0])
+
+
+def _fail_over(cluster: Cluster, this: Round) -> None:
+    """Prove that each member can hold, and that the other members have a quorum without it."""
+    for node in this.nodes:
+        move_address(cluster, this.address, node)
+        cluster.power_off([node])
+        cluster.wait_until_served(without=[node])
+        cluster.power_on([node])
+        cluster.wait_until_ready()
+
+
+def _drain(cluster: Cluster, this: Round) -> None:
+    cluster.run(this.nodes[0], "drain")
+    cluster.wait_until_served(without=this.nodes)
+    cluster.run(this.nodes[0], "drain", "--undo")
+
+
+def _restart(cluster: Cluster, this: Round) -> None:
+    cluster.stop(this.nodes)
+    cluster.wait_until_served(without=this.nodes)
+    cluster.start(this.nodes)
+
+
+def _reboot(cluster: Cluster, this: Round) -> None:
+    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
+    cluster.power_on(this.nodes)
+
+
+def _edit(cluster: Cluster, this: Round) -> None:
+    edited = plan_edit(cluster.plan, this.number, this.address)
+    cluster.say(f"writing {edited.write(cluster.plan)}")
+    cluster.balancers = [*(it for it in cluster.balancers if it.name != edited.name), edited]
+    cluster.write_files()
+
+
+def _reload(cluster: Cluster, this: Round) -> None:
+    _edit(cluster, this)
+    for node in this.nodes:
+        cluster.run(node, "reload")
+
+
+def _flush(cluster: Cluster, this: Round) -> None:
+    network = cluster.lab.network
+    node = this.nodes[0]
+    cluster.say(f"flushing the firewall of {node}")
+    network.flush_firewall(node)
+    cluster.wait_for(lambda: "" if network.has_firewall(node) else f"{node} has not written its tables again")
+
+
+def _delete_interface(cluster: Cluster, this: Round) -> None:
+    network = cluster.lab.network
+    node = this.nodes[0]
+    cluster.say(f"deleting the interface of {node}")
+    network.unplug(node)
+    cluster.wait_until_served(without=this.nodes)
+    cluster.say(f"creating the interface of {node} again")
+    network.plug(network.hosts[node])
+
+
+def _change_addresses(cluster: Cluster, this: Round) -> None:
+    network = cluster.lab.network
+    cluster.stop(this.nodes)
+    for node in this.nodes:
+        address = other_address(network.hosts[node].address)
+        cluster.say(f"{node} gets the address {address}")
+        cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: address})
+        network.unplug(node)
+        network.plug(evolve(network.hosts[node], address=address))
+    cluster.write_files()
+    cluster.start(this.nodes)
+    _wait_for_member_list(cluster)
+
+
+def _add(cluster: Cluster, this: Round) -> None:
+    node = this.nodes[0]
+    asked = cluster.members[0]
+    cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: cluster.lab.network.hosts[node].address})
+    cluster.setup.add_keys(node)
+    cluster.setup.write_file(cluster.plan, node)
+    cluster.install(node)
+    cluster.power_on([node])
+    if cluster.setup.election == "raft":
+        _add_to_raft(cluster, asked, node)
+    cluster.write_files()
+    _wait_for_member_list(cluster)
+
+
+def _remove(cluster: Cluster, this: Round) -> None:
+    node = this.nodes[0]
+    if cluster.setup.election == "raft":
+        cluster.run_until_accepted(cluster.members[0], "raft", "remove", node)
+        cluster.wait_until_served(without=this.nodes)
+    cluster.power_off([node], is_abrupt=False)
+    cluster.erase_disks([node])
+    del cluster.kubevip.daemons[node]
+    del cluster.kubevip.state[node]
+    cluster.plan = evolve(cluster.plan, nodes={name: it for name, it in cluster.plan.nodes.items() if name != node})
+    cluster.write_files()
+    _wait_for_member_list(cluster)
+
+
+def _reinstall(cluster: Cluster, this: Round, *, is_new_hardware: bool = False) -> None:
+    """Give a machine an empty disk. With new hardware the operator runs `raft replace`, needed or not."""
+    network = cluster.lab.network
+    node = this.nodes[0]
+    cluster.power_off([node], is_abrupt=this.is_abrupt)
+    cluster.wait_until_served(without=this.nodes)
+    cluster.erase_disks([node])
+    if is_new_hardware:
+        host = network.hosts[node]
+        network.unplug(node)
+        network.plug(evolve(host, mac=f"02:{this.number % 256:02x}{host.mac[5:]}"))
+    cluster.power_on([node])
+    if cluster.setup.election == "raft" and (is_new_hardware or not _rejoins_by_itself(cluster)):
+        cluster.run_until_accepted(cluster.list_others([node])[0], "raft", "replace", node)
+
+
+def _reinstall_quorum(cluster: Cluster, this: Round) -> None:
+    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
+    cluster.erase_disks(this.nodes)
+    cluster.power_on(this.nodes)
+    if cluster.setup.election == "raft" and not _rejoins_by_itself(cluster):
+        cluster.power_off(this.nodes, is_abrupt=False)
+        _recover_without(cluster, this.nodes)
+
+
+def _recover(cluster: Cluster, this: Round) -> None:
+    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
+    cluster.erase_disks(this.nodes)
+    _recover_without(cluster, this.nodes)
+
+
+def _recover_without(cluster: Cluster, lost: Sequence[str]) -> None:
+    """Go on without members that are off, and then add their machines again."""
+    kept = cluster.list_others(lost)
+    chosen = max(kept, key=lambda node: cluster.kubevip.read_status(node).elections[0].term or 0)
+    cluster.stop([chosen])
+    cluster.run(chosen, "raft", "recover", "--keep", ",".join(kept), "--yes")
+    cluster.start([chosen])
+    cluster.wait_until_served(without=lost)
+    for node in lost:
+        cluster.power_on([node])
+        _add_to_raft(cluster, chosen, node)
+    _wait_for_member_list(cluster)
+
+
+def _change_version(cluster: Cluster, this: Round) -> None:
+    """Upgrade one node after the other, or roll them back."""
+    for node in this.nodes:
+        cluster.upgraded ^= {node}
+        cluster.install(node)
+        if cluster.setup.election in _HOT_UPGRADE:
+            cluster.run_until_accepted(node, "reload", "--upgrade")
+        else:
+            cluster.stop([node])
+            cluster.start([node])
+        cluster.wait_until_ready()
+
+
+def _add_to_raft(cluster: Cluster, asked: str, node: str) -> None:
+    cluster.run_until_accepted(asked, "raft", "add", node, "--address", str(cluster.plan.nodes[node]))
+
+
+def _rejoins_by_itself(cluster: Cluster) -> bool:
+    """Return whether a member with an empty disk needs no command. Another installation may need one."""
+    is_current = all(cluster.find_program(node) == THIS_INSTALLATION for node in cluster.members)
+    return is_current and cluster.setup.keys is not None
+
+
+def _wait_for_member_list(cluster: Cluster) -> None:
+    """Wait until each member of a raft cluster lists the members and addresses of the files."""
+    wanted = {name: str(address) for name, address in cluster.plan.nodes.items()}
+
+    def find_difference() -> str:
+        for node in cluster.members:
+            rows = [row for election in cluster.kubevip.read_status(node).elections for row in election.members]
+            listed = {row.name: row.address.rpartition(":")[0] for row in rows}
+            if listed != wanted:
+                return f"{node} lists the members {listed} instead of {wanted}"
+        return ""
+
+    if cluster.setup.election == "raft":
+        cluster.wait_for(find_difference)
+
+
+ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
+    "failover": _fail_over,
+    "move": _move,
+    "drain": _drain,
+    "restart": _restart,
+    "reboot": _reboot,
+    "edit": _edit,
+    "reload": _reload,
+    "flush": _flush,
+    "delete-interface": _delete_interface,
+    "new-address": _change_addresses,
+    "add": _add,
+    "remove": _remove,
+    "reinstall": _reinstall,
+    "replace": partial(_reinstall, is_new_hardware=True),
+    "reinstall-quorum": _reinstall_quorum,
+    "recover": _recover,
+    "upgrade": _change_version,
+    "rollback": _change_version,
+}
+"""Each action but the random faults, by name."""

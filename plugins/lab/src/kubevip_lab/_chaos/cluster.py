@@ -1,0 +1,192 @@
+"""The machines as an operator handles them: power, disks, files and commands, and the wait for a result.
+
+Every wait goes through the witness, so the watch for two holders never pauses.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import tempfile
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from attrs import define, evolve, field
+
+from kubevip.errors import KubevipError
+from kubevip_lab._chaos.checks import find_unanswered
+from kubevip_lab._network.daemon import send
+from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._subjects.kubevip import THIS_INSTALLATION, Kubevip, group_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from kubevip_lab._chaos.checks import Balancer
+    from kubevip_lab._network.lab import Lab, Plan
+    from kubevip_lab._subjects.kubevip import Setup
+    from kubevip_lab._watch.witness import Witness
+
+_STOP_SECONDS = 15.0  # TimeoutStopSec of the unit
+_COMMAND_SECONDS = 120.0  # longer than any command waits by itself
+_RETRY_SECONDS = 1.0
+
+
+@define
+class Cluster:
+    """The nodes of a lab. `plan.nodes` are the members, and the subject has the daemons of these only.
+
+    `timeout` is how long each result may take, in seconds. `upgraded` are the machines that have this installation
+    instead of that of the setup. Each method raises a `KubevipError` that says what has not happened.
+    """
+
+    lab: Lab
+    plan: Plan
+    witness: Witness
+    balancers: list[Balancer]
+    timeout: float
+    say: Callable[[str], None]
+    upgraded: set[str] = field(factory=set[str])
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The nodes that the files list."""
+        return tuple(self.plan.nodes)
+
+    @property
+    def kubevip(self) -> Kubevip:
+        """The subject. Only random faults work with another program."""
+        assert isinstance(self.lab.subject, Kubevip)
+        return self.lab.subject
+
+    @property
+    def setup(self) -> Setup:
+        """How the nodes are installed."""
+        assert self.kubevip.setup is not None
+        return self.kubevip.setup
+
+    def list_others(self, nodes: Collection[str]) -> list[str]:
+        """Return the members without `nodes`."""
+        return [member for member in self.members if member not in nodes]
+
+    def find_program(self, node: str) -> tuple[str, ...]:
+        """Return the command `kubevip` of a machine."""
+        return THIS_INSTALLATION if node in self.upgraded else self.setup.program
+
+    def name_group(self, address: int) -> str:
+        """Return the group of the virtual IP with this number."""
+        return group_name(0 if self.plan.is_one_group else address)
+
+    def wait_for(self, find_obstacle: Callable[[], str]) -> None:
+        """Wait until `find_obstacle` returns ""."""
+        end = monotonic() + self.timeout
+        self.witness.watch_holders(0.0)
+        while obstacle := find_obstacle():
+            if monotonic() > end:
+                raise KubevipError(f"after {self.timeout:g} s, {obstacle}")
+            self.witness.watch_holders(0.25)
+
+    def find_unanswered(self, without: Collection[str] = ()) -> str:
+        """Return what a client misses, or which address a node of `without` holds; "" if all is well."""
+        return find_unanswered(self.witness, self.balancers, self.list_others(without))
+
+    def wait_until_served(self, without: Collection[str] = ()) -> None:
+        """Wait until each address and each load balancer answers, on another member than those of `without`."""
+        self.wait_for(lambda: self.find_unanswered(without))
+
+    def wait_until_ready(self) -> None:
+        """Wait until each address and each load balancer answers, and all members take part."""
+        self.wait_for(lambda: self.find_unanswered() or self.lab.subject.trouble())
+
+    def run(self, node: str, *words: str) -> None:
+        """Run a command of kubevip on a machine, once."""
+        if error := self._try(node, words):
+            raise KubevipError(error)
+
+    def run_until_accepted(self, node: str, *words: str) -> None:
+        """Run a command that a cluster may refuse for a while, as when a member has just started."""
+        end = monotonic() + self.timeout
+        while error := self._try(node, words):
+            if monotonic() > end:
+                raise KubevipError(error)
+            self.witness.watch_holders(_RETRY_SECONDS)
+
+    def _try(self, node: str, words: tuple[str, ...]) -> str:
+        """Run a command; return its error, or "" if it succeeds."""
+        command = f"`kubevip {' '.join(words)}` on {node}"
+        self.say(command)
+        arguments = [*self.find_program(node), *words]
+        with tempfile.TemporaryFile() as output:
+            process = self.lab.network.hosts[node].start(
+                arguments, output=output, environment=self.setup.make_environment(node)
+            )
+            self.witness.watch_holders(_COMMAND_SECONDS, lambda: process.poll() is not None)
+            process.kill()
+            status = process.wait()
+            output.seek(0)
+            text = " ".join(output.read().decode(errors="replace").split())
+        self.say(f"  exit status {status}: {text}")
+        return f"{command} ended with status {status}: {text}" if status else ""
+
+    def write_files(self) -> None:
+        """Write the members and the load balancers into the file of every member."""
+        lines = tuple(balancer.write(self.plan) for balancer in self.balancers[1:])
+        self.plan = evolve(self.plan, more_balancers=lines)
+        for node in self.members:
+            self.setup.write_file(self.plan, node)
+
+    def install(self, node: str) -> None:
+        """Make a machine's next start use its present installation."""
+        daemon = self.setup.make_daemon(self.plan, self.lab.network.hosts[node], self.find_program(node))
+        self.kubevip.daemons.setdefault(node, daemon).arguments = daemon.arguments
+        self.kubevip.state[node] = self.setup.directory / node
+
+    def start(self, nodes: Collection[str]) -> None:
+        """Start the daemons, and wait until they answer commands."""
+        self.say(f"starting {' '.join(nodes)}")
+        for node in nodes:
+            self.kubevip.daemons[node].start()
+        self.wait_for(lambda: next(filter(None, map(self._find_start_obstacle, nodes)), ""))
+
+    def _find_start_obstacle(self, node: str) -> str:
+        try:
+            return "" if self.kubevip.read_status(node).groups else f"{node} has no group"
+        except KubevipError as error:
+            return f"{node}: {error}"
+
+    def stop(self, nodes: Collection[str]) -> None:
+        """Stop the daemons at the same time, as `systemctl stop` does."""
+        self.say(f"stopping {' '.join(nodes)}")
+        daemons = {node: self.kubevip.daemons[node] for node in nodes}
+        send(filter(None, (daemon.pid for daemon in daemons.values())), signal.SIGTERM)
+        self.witness.watch_holders(_STOP_SECONDS, lambda: all(daemon.pid is None for daemon in daemons.values()))
+        for node, daemon in daemons.items():
+            if daemon.exit_status is None:
+                raise KubevipError(f"{node} did not stop within {_STOP_SECONDS:g} s")
+            if daemon.exit_status:
+                raise KubevipError(f"{node} stopped with status {daemon.exit_status}")
+
+    def power_off(self, nodes: Collection[str], *, is_abrupt: bool = True) -> None:
+        """Switch machines off. Their kernels forget addresses and firewall tables."""
+        if not is_abrupt:
+            self.stop(nodes)
+        self.say(f"powering off {' '.join(nodes)}")
+        for node in nodes:
+            if self.kubevip.daemons[node].pid is None:
+                self.lab.network.cut(node)
+            else:
+                FAULTS["poweroff"].inject(self.lab, node)
+            self.lab.network.forget_addresses(node)
+            self.lab.network.flush_firewall(node)
+
+    def power_on(self, nodes: Collection[str]) -> None:
+        """Switch machines on, and wait until their daemons answer commands."""
+        for node in nodes:
+            self.lab.network.restore(node)
+        self.start(nodes)
+
+    def erase_disks(self, nodes: Iterable[str]) -> None:
+        """Remove the state directories of machines that are off. They keep their files and certificates."""
+        for node in nodes:
+            self.say(f"erasing the disk of {node}")
+            shutil.rmtree(self.kubevip.state[node])
