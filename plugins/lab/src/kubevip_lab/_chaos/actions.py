@@ -206,7 +206,7 @@ def _change_version(cluster: Cluster, this: Round) -> None:
         cluster.upgraded ^= {node}
         cluster.install(node)
         if cluster.setup.election in _HOT_UPGRADE:
-            cluster.run_until_accepted(node, "reload", "--upgrade")
+            cluster.upgrade(node)
         else:
             cluster.stop([node])
             cluster.start([node])

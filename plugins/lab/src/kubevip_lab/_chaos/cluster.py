@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 _STOP_SECONDS = 15.0  # TimeoutStopSec of the unit
 _COMMAND_SECONDS = 120.0  # longer than any command waits by itself
 _RETRY_SECONDS = 1.0
+# An upgrade gets a promise of up to 49 s (docs/upgrading.md). A failover or a start has to wait for its end.
+_UPGRADE_PROMISE_SECONDS = 49.0
 
 
 @define
@@ -47,6 +49,7 @@ class Cluster:
     timeout: float
     say: Callable[[str], None]
     upgraded: set[str] = field(factory=set[str])
+    _promised_until: float = 0.0
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -79,12 +82,16 @@ class Cluster:
 
     def wait_for(self, find_obstacle: Callable[[], str]) -> None:
         """Wait until `find_obstacle` returns ""."""
-        end = monotonic() + self.timeout
+        seconds = self._choose_timeout()
+        end = monotonic() + seconds
         self.witness.watch_holders(0.0)
         while obstacle := find_obstacle():
             if monotonic() > end:
-                raise KubevipError(f"after {self.timeout:g} s, {obstacle}")
+                raise KubevipError(f"after {seconds:g} s, {obstacle}")
             self.witness.watch_holders(0.25)
+
+    def _choose_timeout(self) -> float:
+        return self.timeout + (_UPGRADE_PROMISE_SECONDS if monotonic() < self._promised_until else 0.0)
 
     def find_unanswered(self, without: Collection[str] = ()) -> str:
         """Return what a client misses, or which address a node of `without` holds; "" if all is well."""
@@ -105,11 +112,16 @@ class Cluster:
 
     def run_until_accepted(self, node: str, *words: str) -> None:
         """Run a command that a cluster may refuse for a while, as when a member has just started."""
-        end = monotonic() + self.timeout
+        end = monotonic() + self._choose_timeout()
         while error := self._try(node, words):
             if monotonic() > end:
                 raise KubevipError(error)
             self.witness.watch_holders(_RETRY_SECONDS)
+
+    def upgrade(self, node: str) -> None:
+        """Let a machine's present installation take over from its running daemon."""
+        self.run_until_accepted(node, "reload", "--upgrade")
+        self._promised_until = monotonic() + _UPGRADE_PROMISE_SECONDS
 
     def _try(self, node: str, words: tuple[str, ...]) -> str:
         """Run a command; return its error, or "" if it succeeds."""
