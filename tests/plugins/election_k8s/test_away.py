@@ -145,6 +145,19 @@ async def test_node_asks_a_lost_api_a_few_times_a_second(server: Leases, tmp_pat
         assert status["waiting"] == "waiting for the API: refused"
 
 
+async def test_former_holder_is_ready_when_the_api_is_back(server: Leases, tmp_path: Path) -> None:
+    """A follower sends no request whose success could end its problem."""
+    async with AsyncExitStack() as stack:
+        first, second = await held_and_followed(stack, server, tmp_path)
+        first.node.way.is_cut = True
+        await second.leads()
+        assert first.node.election.status()["waiting"] == "waiting for the API: refused"
+        first.node.way.is_cut = False
+        await sleep(60)
+        status = first.node.election.status()
+        assert (status.get("waiting"), status["warnings"]) == (None, [])
+
+
 async def test_stop_ends_within_the_grace_while_the_api_is_away(server: Leases, tmp_path: Path) -> None:
     async with running(server, "n1", tmp_path) as n1:
         stand = n1.stand()

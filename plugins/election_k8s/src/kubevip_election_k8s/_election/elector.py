@@ -133,6 +133,8 @@ class Elector:
         """Record the Lease as a watch or a list has it, and since when it was absent before."""
         now = self._clock.now()
         self.candidate.apply_lease(lease, version, now, absent_since)
+        if self.candidate.holder_node is not None and not self.candidate.is_ours:
+            self._log_problem("")  # the API answers, and a follower sends no request that would show it
         self._report(now)
         self._changes.set(object())
 
