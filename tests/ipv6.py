@@ -7,20 +7,17 @@ that the machine opens to it leaves by the device and fails after 3 s.
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
+
+from tests.waiting import wait_until
 
 NET = Path("/proc/thread-self/net")
 IFA_F_TENTATIVE, RTF_LOCAL = 0x40, 0x80000000
-SECONDS = 20
 
 
 def wait_for_local_routes() -> None:
     """Return when all IPv6 addresses of this thread's namespace receive, except those that are still being checked."""
-    until = time.monotonic() + SECONDS
-    while waiting := _without_local_route():
-        assert time.monotonic() < until, f"no local route after {SECONDS} s: {waiting}"
-        time.sleep(0.001)  # noqa: TID251 called where there is no event loop
+    wait_until(_without_local_route, set(), explain=lambda: "local routes for all IPv6 addresses")
 
 
 def _without_local_route() -> set[str]:

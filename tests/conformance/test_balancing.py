@@ -19,6 +19,7 @@ import anyio
 import pytest
 from attrs import evolve
 from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host
@@ -156,12 +157,9 @@ def play(provider, folder, act, *, is_admin=False):
         anyio.run(main, "127.0.0.1")
 
 
-async def until(see, wanted=True):
-    with anyio.move_on_after(90):
-        while await anyio.to_thread.run_sync(see) != wanted:  # a client may wait for the loop to pass on a check
-            await anyio.sleep(0.05)
-        return
-    assert see() == wanted
+async def until_seen(see, wanted=True):
+    """Call `see` in a thread, because a client may wait for the event loop to pass on a check."""
+    await until(lambda: anyio.to_thread.run_sync(see), wanted)
 
 
 def has_ended(sock):
@@ -182,10 +180,10 @@ def test_backup_serves_only_while_no_other_is_up(provider, tmp_path):
         check = BackendCheck(type="http", path="/health", host="checked.example", expect="fine", **QUICKLY)
         b.health = b"ill"
         async with rig.serve(a.backend, b.backend, evolve(spare.backend, is_backup=True), check=check):
-            await until(rig.up, [True, False, True])
-            await until(lambda: rig.who(30), {"a": 30})
+            await until_seen(rig.up, [True, False, True])
+            await until_seen(lambda: rig.who(30), {"a": 30})
             a.health = b"ill"
-            await until(rig.who, {"spare": 12})
+            await until_seen(rig.who, {"spare": 12})
         assert b"\r\nhost: checked.example\r\n" in a.checks[0]
 
     play(provider, tmp_path, act)
@@ -198,9 +196,9 @@ def test_check_sends_and_expects_on_another_port(provider, tmp_path):
         sent = "GET /health HTTP/1.0\r\n\r\n"
         check = BackendCheck(type="tcp", port=agent.backend.port, send=sent, expect_hex=b"fine".hex(" "), **QUICKLY)
         async with rig.serve(a.backend, check=check):
-            await until(lambda: bool(agent.checks) and rig.who(1) == {"a": 1})
+            await until_seen(lambda: bool(agent.checks) and rig.who(1) == {"a": 1})
             agent.health = b"ill"
-            await until(rig.up, [False])
+            await until_seen(rig.up, [False])
         assert not a.checks
 
     play(provider, tmp_path, act)
@@ -217,8 +215,8 @@ def test_all_addresses_of_a_name_are_backends(provider, tmp_path, monkeypatch):
         monkeypatch.setattr(socket, "getaddrinfo", fake)
         check = BackendCheck(type="http", path="/health", **QUICKLY)
         async with rig.serve(evolve(a.backend, address="my_app"), check=check):
-            await until(lambda: a.checks and rig.up(), [True, False])
-            await until(rig.who, {"a": 12})
+            await until_seen(lambda: a.checks and rig.up(), [True, False])
+            await until_seen(rig.who, {"a": 12})
             assert [(it.backend.address, it.backend.host) for it in rig.reports[-1].backends] == [
                 (address, "my_app") for address in addresses
             ]
@@ -238,17 +236,17 @@ def test_connections_end_only_when_a_key_says_so(provider, tmp_path):
             type="http", path="/health", expect="fine", close_connections=True, interval=0.5, timeout=0.5
         )
         async with rig.serve(a.backend, check=check) as serving:
-            await until(rig.who, {"a": 12})
+            await until_seen(rig.who, {"a": 12})
             first = rig.stream()
             serving.set_backends([evolve(a.backend, weight=0), b.backend])
-            await until(rig.who, {"b": 12})
+            await until_seen(rig.who, {"b": 12})
             second = rig.stream()
             assert ([it.backend.weight for it in rig.reports[-1].backends], has_ended(first)) == ([0, 1], False)
             serving.set_backends([b.backend])
-            await until(lambda: has_ended(first))
+            await until_seen(lambda: has_ended(first))
             assert not has_ended(second)
             b.health = b"ill"
-            await until(lambda: has_ended(second))
+            await until_seen(lambda: has_ended(second))
 
     play(provider, tmp_path, act, is_admin=provider is ENVOY)
 
@@ -259,7 +257,7 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
         a = rig.site("a")
         forged = "X-Forwarded-For: 198.51.100.7\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: forged\r\n"
         async with rig.serve(a.backend):
-            await until(rig.who, {"a": 12})
+            await until_seen(rig.who, {"a": 12})
             assert "api_key: 1" in rig.ask("/", "api_key: 1\r\n" + "A: b\r\n" * 110)
             assert rig.ask(line="GET {} HTTP/1.0").startswith("a get / http/1.1")
             assert rig.ask(line="LIST {} HTTP/1.1").startswith("a list / ")
@@ -267,7 +265,7 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
             assert "x-forwarded-for: 127.0.0.1\r\n" in seen
             assert [it for it in ("198.51.100.7", "https", "forged") if it in seen] == []
         async with rig.serve(a.backend, trusted_proxies=(ip_network("127.0.0.0/8"),)):
-            await until(rig.who, {"a": 12})
+            await until_seen(rig.who, {"a": 12})
             seen = rig.ask("/", forged).replace(", ", ",")
             assert [it for it in ("198.51.100.7,", "proto: https", "forged") if it not in seen] == []
 
@@ -281,7 +279,7 @@ def test_no_client_changes_what_others_get(provider, tmp_path):
     async def act(rig):
         a, spare = rig.site("a"), rig.site("spare")
         async with rig.serve(a.backend, evolve(spare.backend, is_backup=True)):
-            await until(rig.who, {"a": 12})
+            await until_seen(rig.who, {"a": 12})
             for _ in range(6):
                 rig.ask("/drop")
                 assert rig.who(2) == {"a": 2}
@@ -289,7 +287,7 @@ def test_no_client_changes_what_others_get(provider, tmp_path):
             assert {rig.ask("/user") for _ in range(6)} == {"nobody"}
             for _ in range(1100):
                 rig.send("/stream")
-            await until(lambda: len(a.streams), 1100)
+            await until_seen(lambda: len(a.streams), 1100)
             assert rig.who(1) == {"a": 1}
 
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -306,7 +304,7 @@ def test_backup_steps_in_before_a_check_has_noticed(provider, tmp_path):
         a, spare = rig.site("a"), rig.site("spare")
         check = BackendCheck(type="http", path="/health", interval=600, timeout=10)
         async with rig.serve(a.backend, evolve(spare.backend, is_backup=True), check=check):
-            await until(lambda: bool(a.checks))
+            await until_seen(lambda: bool(a.checks))
             a.close()
             assert await anyio.to_thread.run_sync(rig.who, 3) == {"spare": 3}
 
@@ -329,7 +327,7 @@ def test_check_meets_a_backend_as_requests_do(provider, tmp_path):
         for more in ({"type": "http"}, {"type": "https"}, {"type": "https", "ca_file": authority.file}):
             a, check = rig.site("a", context), BackendCheck(path="/health", interval=10, timeout=10, **more)
             async with rig.serve(a.backend, check=check, backend_tls=tls, connect_timeout=10):
-                await until(lambda a=a: bool(a.checks) and rig.who(1) == {"a": 1})
+                await until_seen(lambda a=a: bool(a.checks) and rig.who(1) == {"a": 1})
                 assert b"\r\nhost: api.example\r\n" in a.checks[0]
                 assert rig.up() == [True]
 
@@ -341,7 +339,7 @@ def test_responses_are_counted_for_each_backend(provider, tmp_path):
     async def act(rig):
         async with rig.serve(rig.site("a").backend, tries=1):
             assert [rig.ask(path)[:1] for path in ("/", "/", "/missing", "/drop")] == ["a", "a", "4", "5"]
-            await until(lambda: rig.reports[-1].requests.by_class, (0, 2, 0, 1, 1))
+            await until_seen(lambda: rig.reports[-1].requests.by_class, (0, 2, 0, 1, 1))
             own = rig.reports[-1].backends[0].requests
             assert (own.by_class, sum(own.by_latency)) == ((0, 2, 0, 1, 0), 3)
             assert 0 < own.sum_seconds < 60

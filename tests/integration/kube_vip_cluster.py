@@ -6,12 +6,12 @@ import socket
 import sys
 import traceback
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 
 from attrs import evolve
 from tests.integration import looking
 from tests.integration.kube_proxy import kube_proxies
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import Kubectl
 from tests.ipv6 import wait_for_local_routes
 from tests.plugins.announce_bgp.network import run
@@ -22,8 +22,6 @@ from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.network import SUBNET, _new_namespace, open_network
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, open_api_server
-
-eventually = partial(looking.eventually, seconds=60.0)
 
 NODES, POD_NETWORKS = ("n1", "n2"), "10.244.0.0/16,fd00:244::/56"
 #: An application that says its name to each client, in both families.

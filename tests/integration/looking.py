@@ -4,27 +4,20 @@ from __future__ import annotations
 
 import re
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from tests.waiting import LIMIT_SECONDS, wait_until
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network.host import Host
 from kubevip_lab._network.subject import Subject
 
 
-def eventually(see: Callable[[], Any], what: str, seconds: float) -> Any:
+def eventually(see: Callable[[], Any], what: str, seconds: float = LIMIT_SECONDS) -> Any:
     """Return the first true thing that `see` returns; errors of kubevip and the network count as not yet."""
-    end = time.monotonic() + seconds
-    while True:
-        try:
-            if seen := see():
-                return seen
-        except (KubevipError, OSError):
-            pass
-        assert time.monotonic() < end, f"not within {seconds:.0f} s: {what}"
-        time.sleep(0.05)  # noqa: TID251 -- plain code that polls a real system
+    return wait_until(see, seconds=seconds, explain=lambda: what, ignoring=(KubevipError, OSError))
 
 
 def addresses(host: Host) -> list[str]:

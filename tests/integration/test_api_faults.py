@@ -8,12 +8,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.spoilt_api import SpoiltApi, open_spoilt_api
 from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, service, slice_of
 
@@ -28,8 +28,6 @@ from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-DEADLINE_SECONDS = 40.0
-eventually = partial(looking.eventually, seconds=DEADLINE_SECONDS)
 
 BY_LEASE = """\
 apiVersion: kubevip/v1

@@ -13,8 +13,8 @@ import socket
 import subprocess
 import sys
 import threading  # noqa: TID251 -- servers beside clients that block
-import time
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from glob import glob
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory
 import pytest
 import yaml
 from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import wait_until
 
 from kubevip import BackendCheck, Section, structure
 from kubevip.testing import free_port
@@ -37,13 +38,7 @@ ROOT = Path(__file__).parents[2]
 VIP, BACKENDS = "10.77.0.75", ("10.77.0.81", "10.77.0.82", "10.77.0.83")
 
 
-def until(see, wanted):
-    end, seen = time.monotonic() + 90, None
-    while seen != wanted and time.monotonic() < end:
-        with suppress(OSError, HTTPException):
-            seen = see()
-        time.sleep(0.05)  # noqa: TID251 -- no loop runs here
-    assert seen == wanted
+until = partial(wait_until, ignoring=(OSError, HTTPException))
 
 
 def serve(address, port, answer, context=None):

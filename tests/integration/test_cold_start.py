@@ -14,13 +14,13 @@ import subprocess
 import sys
 import urllib.request
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.apiserver.servers import missing
 from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip.control import Client
 from kubevip_k8s.testing.http import write_kubeconfig
@@ -45,8 +45,6 @@ VIP = "10.77.0.100"
 NODES = ("n1", "n2", "n3")
 POD = Path(__file__).with_name("pod.py")
 DOCUMENTED = Path(__file__).parents[2] / "docs" / "control-plane.md"
-DEADLINE_SECONDS = 60.0
-eventually = partial(looking.eventually, seconds=DEADLINE_SECONDS)
 
 BY_LEASE = f"""\
 apiVersion: kubevip/v1

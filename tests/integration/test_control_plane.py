@@ -9,12 +9,11 @@ import socket
 import ssl
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.plugins.control_plane.api_servers import Authority
 
 from kubevip.control import Client
@@ -29,8 +28,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow]
 VIP = "10.77.0.100"
 NODES = ("n1", "n2", "n3")
 PROGRAM = Path(__file__).with_name("api_server.py")
-DEADLINE_SECONDS = 40.0
-eventually = partial(looking.eventually, seconds=DEADLINE_SECONDS)
 
 
 class Rig:

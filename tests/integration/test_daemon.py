@@ -14,12 +14,12 @@ import sys
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip.control import Client
 from kubevip_lab._network import sandbox
@@ -32,8 +32,6 @@ from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 VIP = "10.77.0.100"
-DEADLINE_SECONDS = 20.0
-eventually = partial(looking.eventually, seconds=DEADLINE_SECONDS)
 
 
 def get(host: Host, port: int, address: str = VIP) -> str:

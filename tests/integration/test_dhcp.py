@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 import pytest
 import yaml
 from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
 from tests.integration.test_metallb import thorough
 
@@ -25,7 +26,6 @@ from kubevip_lab._subjects.kubevip import Kubevip
 DNSMASQ = shutil.which("dnsmasq", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.skipif(not DNSMASQ, reason="dnsmasq is not installed")]
 
-eventually = partial(looking.eventually, seconds=60.0)
 FIRST, SECOND = "10.77.0.150", "10.77.0.160"
 
 

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip.control import Client
 from kubevip_lab._network import sandbox
@@ -33,7 +34,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # 
 
 VIP = "10.77.0.100"
 POD = Path(__file__).with_name("pod.py")
-eventually = partial(looking.eventually, seconds=60.0)
 
 
 def make_authority(folder: Path) -> None:

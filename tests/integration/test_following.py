@@ -10,8 +10,9 @@ from contextlib import ExitStack
 import anyio
 import pytest
 from tests.checkout import ROOT
+from tests.integration.looking import eventually
 from tests.integration.test_daemon import VIP, holders
-from tests.integration.test_serving import RAFT, SINGLE, eventually, holding
+from tests.integration.test_serving import RAFT, SINGLE, holding
 
 from kubevip import control
 from kubevip_lab._network import sandbox

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from tests.integration import looking
 from tests.integration.kube_proxy import kube_proxies
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import (
     BACKENDS,
     VIP,
@@ -22,7 +23,7 @@ from tests.integration.test_kubernetes import (
     status,
     stop,
 )
-from tests.integration.test_pools import POOL, eventually, make_daemonset
+from tests.integration.test_pools import POOL, make_daemonset
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from kubevip_lab._network import sandbox

@@ -16,13 +16,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip.control import Client
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SECRETS, SERVICES, Resource
@@ -40,8 +40,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 VIP, OTHER_VIP = "10.77.0.100", "10.77.0.101"
 BACKENDS = {"b1": "10.77.0.21", "b2": "10.77.0.22"}
-DEADLINE_SECONDS = 30.0
-eventually = partial(looking.eventually, seconds=DEADLINE_SECONDS)
 NOTHING: dict[str, object] = {"addresses": [], "sockets": "", "tables": ""}
 GRANTED = (SERVICE_ACCOUNTS, ROLES, ROLE_BINDINGS, CLUSTER_ROLES, CLUSTER_ROLE_BINDINGS)
 
@@ -451,7 +449,7 @@ def test_service_waits_for_an_address_that_a_neighbour_has(tmp_path: Path) -> No
             eventually(lambda: holders(VIP) == [second], "the other address at the second node")
             looking.output(lab.client, "ip", "address", "del", f"{OTHER_VIP}/32", "dev", "e0")
             # it is tried again after a pause that doubles
-            looking.eventually(lambda: holders(OTHER_VIP) == [second], "an address that is free now", 60)
+            eventually(lambda: holders(OTHER_VIP) == [second], "an address that is free now")
         return seen
 
     assert sandbox.call(body) == {"claimed": [], "claimed by the second": []}

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 from tests.integration import looking
-from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, eventually, get, run_pods, service
+from tests.integration.looking import eventually
+from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, get, run_pods, service
 from tests.plugins.announce_bgp.network import kernel_routes, run
 from tests.plugins.announce_bgp.routers import Bird, thorough
 

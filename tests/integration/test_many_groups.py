@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
-from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import open_lab, plan
@@ -14,8 +14,6 @@ from kubevip_lab._subjects.kubevip import prepare_kubevip
 from kubevip_lab._watch.pinger import open_pinger
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a quarter minute is needed
-
-eventually = partial(looking.eventually, seconds=60.0)
 
 
 def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:

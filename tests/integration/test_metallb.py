@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import bad, cluster_of, manifests, run_daemonset, service, status
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES, make, pool, selecting
@@ -16,7 +17,6 @@ from kubevip_lab._network import sandbox
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-eventually = partial(looking.eventually, seconds=60.0)
 SHARED, NEW, MANUAL, SILENT, ROUTED = "10.77.0.96", "10.77.0.97", "10.77.0.110", "10.77.0.120", "192.0.2.10"
 BEFORE = {("shop", "web"): SHARED, ("blog", "web"): SHARED, ("shop", "manual"): MANUAL}
 

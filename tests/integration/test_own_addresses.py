@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from tests.integration.test_upgrade_of_balancers import request, running, upgrade
 from tests.integration.traffic import Connection, backend
-from tests.plugins.announce_bgp.network import wait_for
+from tests.waiting import wait_until
 
 from kubevip._cli.main import main
 from kubevip.testing import free_port
@@ -37,7 +37,7 @@ def test_listener_takes_clients_at_its_address_alone_through_an_edit_and_an_upgr
                 assert connection.ask()[0] == 200
             assert {place: reached(port) for place, port in ports.items()} == wanted
             (tmp_path / "file").write_text((tmp_path / "file").read_text().replace('"0.0.0.0"', '"127.0.0.1"'))
-            wait_for(lambda: reached(ports["0.0.0.0"]) == ["127.0.0.1"])
+            wait_until(lambda: reached(ports["0.0.0.0"]) == ["127.0.0.1"])
             assert f"127.0.0.1:{ports['0.0.0.0']}" in [it["on"] for it in request(tmp_path, "status")["listeners"]]
 
 

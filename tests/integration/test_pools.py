@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import (
     BACKENDS,
     Kubectl,
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-eventually = partial(looking.eventually, seconds=60.0)  # the nodes find one another first
 POOL = ("10.77.0.96", "10.77.0.97")
 
 

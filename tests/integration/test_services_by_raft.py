@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import (
     OTHER_VIP,
     VIP,
@@ -38,8 +38,6 @@ from kubevip_lab._subjects.kubevip import Kubevip
 from kubevip_lab._watch.pinger import Pinger, open_pinger
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a minute is needed
-
-eventually = partial(looking.eventually, seconds=60.0)
 
 
 RELEASED = Path(__file__).parents[1] / "plugins/control_plane/released/19-services.yaml"

@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 from tests.integration import looking
+from tests.integration.looking import eventually
 from tests.integration.test_daemon import VIP, holders, lab_of, status
 
 from kubevip._cli.status import degraded
@@ -18,7 +19,6 @@ from kubevip_lab._network.host import DEVICE
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-eventually = partial(looking.eventually, seconds=40)
 
 SINGLE = f"apiVersion: kubevip/v1\nelections: {{single: {{}}}}\nvirtualIPs: [{{name: web, address: {VIP}}}]\n"
 RAFT = """\

@@ -10,13 +10,13 @@ import sys
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.checkout import PARTS
 from tests.integration import looking
+from tests.integration.looking import eventually
 
 from kubevip.control import Client
 from kubevip_keeper._protocol import HANDOVER_VARIABLE
@@ -38,7 +38,6 @@ KEPT = 10
 LONGEST_SILENCE_SECONDS = 5.0
 #: The pause of an upgrade outlasts a lease of the relaxed timing, which no stall of a busy machine does.
 SLOW_START = f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep(1.5)\n"
-eventually = partial(looking.eventually, seconds=READY_SECONDS)
 
 
 def install(folder: Path, version: str) -> None:

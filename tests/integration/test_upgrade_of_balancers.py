@@ -3,13 +3,12 @@
 import json
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 from tests.integration.traffic import Clients, Connection, backend
-from tests.plugins.announce_bgp.network import wait_for
 from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
@@ -36,7 +35,7 @@ def running(folder, *balancers):
         subprocess.Popen(command, stdout=out, stderr=log) as process,
     ):
         try:
-            wait_for(lambda: len(request(folder, "status").get("listeners", ())) == len(balancers))
+            wait_until(lambda: len(request(folder, "status").get("listeners", ())) == len(balancers))
             yield
         finally:
             process.terminate()
@@ -45,7 +44,7 @@ def running(folder, *balancers):
 def upgrade(folder):
     """Let the daemon become the same version anew."""
     request(folder, "upgrade", software="another", program=sys.executable)  # the exec ends the connection
-    wait_for(lambda: "has taken over" in (folder / "log").read_text(), explain=(folder / "log").read_text)
+    wait_until(lambda: "has taken over" in (folder / "log").read_text(), explain=(folder / "log").read_text)
 
 
 def is_open(connection):
@@ -64,8 +63,7 @@ def test_upgrade_keeps_connections_checks_and_certificates(tmp_path):
         def answer(head):
             if b"/primary" not in head:
                 return roles[name], name.encode()
-            while not is_checked[0]:
-                time.sleep(0.05)  # noqa: TID251
+            wait_until(lambda: is_checked[0])
             return roles[name], b""
 
         return answer
@@ -88,7 +86,7 @@ def test_upgrade_keeps_connections_checks_and_certificates(tmp_path):
         certificate.write_text("")
         is_checked[0] = False  # the new version gets no answer, and has to know the results
         upgrade(tmp_path)
-        wait_for(lambda: not is_open(cut))
+        wait_until(lambda: not is_open(cut))
         assert (is_open(kept), clients.take_failures()) == (True, [])
         is_checked[0] = True
 
@@ -102,10 +100,10 @@ def test_old_workers_obey_close_connections(tmp_path):
         with running(tmp_path, balancer), closing(Connection(place)) as kept:
             assert is_open(kept)
             upgrade(tmp_path)
-            wait_for(lambda: request(tmp_path, "status")["listeners"][0]["connections"] == 1)
+            wait_until(lambda: request(tmp_path, "status")["listeners"][0]["connections"] == 1)
             assert is_open(kept)
             status[0] = 503
-            wait_for(lambda: not is_open(kept))
+            wait_until(lambda: not is_open(kept))
 
 
 def test_access_log_goes_to_the_standard_output(tmp_path):
@@ -119,4 +117,4 @@ def test_access_log_goes_to_the_standard_output(tmp_path):
         }
         with running(tmp_path, balancer), closing(Connection(place)) as connection:
             assert is_open(connection)
-            wait_for(lambda: '"GET /shop HTTP/1.1" 200' in (tmp_path / "out").read_text())
+            wait_until(lambda: '"GET /shop HTTP/1.1" 200' in (tmp_path / "out").read_text())

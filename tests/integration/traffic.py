@@ -5,7 +5,7 @@ import socket
 import threading  # noqa: TID251 -- servers beside clients that block
 from contextlib import contextmanager, nullcontext, suppress
 
-from tests.plugins.announce_bgp.network import wait_for
+from tests.waiting import wait_until
 
 PATIENCE_SECONDS = 20.0
 
@@ -73,7 +73,7 @@ class Clients:
     def take_failures(self):
         """Wait for some more clients, ask on the open connection, and return what has failed since the last call."""
         served = self._served
-        wait_for(lambda: self._served > served + 2)
+        wait_until(lambda: self._served > served + 2)
         if failure := _ask(self._kept):
             self._failures.append(f"the open connection: {failure}")
         failures, self._failures = self._failures, []

@@ -7,12 +7,12 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import ControlError, NoDaemonError
@@ -106,11 +106,7 @@ def daemon(folder: Path, capabilities: list[str]) -> Iterator[Callable[[], dict[
 
 
 def wait(status: Callable[[], dict[str, Any]], test: Callable[[dict[str, Any]], bool], log: Path) -> dict[str, Any]:
-    end = time.monotonic() + SECONDS
-    while not test(now := status()):
-        assert time.monotonic() < end, f"{now}\n{log.read_text()}"
-        time.sleep(0.1)  # noqa: TID251 -- waits for a process of its own
-    return now
+    return wait_until(lambda: test(now := status()) and now, explain=log.read_text)
 
 
 @pytest.mark.netns

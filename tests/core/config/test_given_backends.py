@@ -4,7 +4,8 @@ from contextlib import asynccontextmanager
 
 import attrs
 import pytest
-from anyio import create_task_group, fail_after, sleep, sleep_forever
+from anyio import create_task_group, fail_after, sleep_forever
+from tests.waiting import until
 
 from kubevip import Backend, Desired, Latest
 from kubevip._config.resolve import resolve
@@ -78,8 +79,7 @@ async def test_last_answer_outlasts_a_bad_one_and_a_restart(tmp_path):
         feed.publish(Desired(backends={"web": (Backend(address="192.0.2.1", port=70000),)}))
         assert "expected a port of 1-65535" in str(sources.refused.problems[0])
         assert backends_of(sources)["web"] == (OWN, given)
-        while not (tmp_path / "given.json").exists():
-            await sleep(0.01)
+        await until((tmp_path / "given.json").exists)
     async with running(tmp_path) as (sources, _):
         assert backends_of(sources)["web"] == (OWN, given)
 

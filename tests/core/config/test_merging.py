@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 import pytest
-from anyio import create_task_group, fail_after, sleep, sleep_forever
+from anyio import create_task_group, fail_after, sleep_forever
+from tests.waiting import until
 
 from kubevip import Desired, Feed, Instance, Kind, Latest, Section, Snapshot
 from kubevip._config import parts as resolution
@@ -67,8 +68,7 @@ async def test_event_loop_goes_on_while_the_core_resolves(monkeypatch: pytest.Mo
     async with followed() as (merged, feed):
         slow = Slow(monkeypatch)
         feed.publish(Desired(digest="first"))
-        while not slow.began.is_set():
-            await sleep(0.001)
+        await until(slow.began.is_set)
         feed.publish(Desired(digest="second"))
         assert merged.wanted.value is not None
         assert merged.wanted.value.digest == ""
@@ -80,7 +80,6 @@ async def test_daemon_stops_at_once_while_the_core_resolves(monkeypatch: pytest.
     async with followed() as (merged, feed):
         slow = Slow(monkeypatch)
         feed.publish(Desired(digest="first"))
-        while not slow.began.is_set():
-            await sleep(0.001)
+        await until(slow.began.is_set)
     assert merged.wanted.value.digest == ""  # it stopped before the result was there
     slow.may_go_on.set()

@@ -7,8 +7,9 @@ from ipaddress import IPv4Address, IPv4Interface
 from typing import TYPE_CHECKING
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip import (
     Desired,
@@ -284,9 +285,7 @@ async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
 
 async def _read_again(sources: Sources, *, is_refused: bool) -> None:
     sources.read_again()
-    with fail_after(30):
-        while (sources.refused is not None) != is_refused:
-            await sleep(0.01)
+    await until(lambda: sources.refused is not None, is_refused)
 
 
 def test_judge_refuses_what_a_warning_explains() -> None:

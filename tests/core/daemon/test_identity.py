@@ -8,7 +8,8 @@ from ipaddress import IPv4Interface
 from typing import TYPE_CHECKING
 
 import pytest
-from anyio import create_task_group, fail_after, sleep, to_thread
+from anyio import create_task_group, fail_after, to_thread
+from tests.waiting import until
 
 from kubevip import Interface, Machine
 from kubevip._config.loading import load
@@ -54,8 +55,7 @@ class Rig:
 
     async def status(self) -> dict[str, object]:
         with fail_after(30):
-            while not (self.options.state_dir / "control.sock").exists():
-                await sleep(0.01)
+            await until((self.options.state_dir / "control.sock").exists)
             return dict(await to_thread.run_sync(partial(Client(self.options.state_dir).request, "status")))
 
 

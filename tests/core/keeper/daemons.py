@@ -7,12 +7,9 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from tests.waiting import wait_until
 
 LIMIT_SECONDS = 20.0
 
@@ -78,7 +75,7 @@ class Daemon:
         return [json.loads(line) for line in self.facts_path.read_text().splitlines(keepends=True) if line[-1] == "\n"]
 
     def wait_for(self, count: int) -> list[list[object]]:
-        wait_until(lambda: len(self.facts()) >= count, lambda: f"{self.facts()}\n{self.log()}")
+        wait_until(lambda: len(self.facts()) >= count, explain=lambda: f"{self.facts()}\n{self.log()}")
         return self.facts()
 
     def log(self) -> str:
@@ -116,13 +113,6 @@ def living(state_dir: Path) -> list[int]:
         if os.fsencode(state_dir.parent) in text:
             found.append(int(entry.name))
     return found
-
-
-def wait_until(test: Callable[[], bool], describe: Callable[[], str] = str) -> None:
-    deadline = time.monotonic() + LIMIT_SECONDS
-    while not test():
-        assert time.monotonic() < deadline, describe()
-        time.sleep(0.01)  # noqa: TID251 - real processes have no virtual time
 
 
 OBEDIENT = """

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.core.keeper.daemons import OBEDIENT, Daemon, living, wait_until
+from tests.core.keeper.daemons import OBEDIENT, Daemon, living
+from tests.waiting import wait_until
 
 from kubevip_keeper._watchdog import Watchdog
 

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.core.keeper.daemons import OBEDIENT, STATEMENT, Daemon, living, wait_until
+from tests.core.keeper.daemons import OBEDIENT, STATEMENT, Daemon, living
+from tests.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable

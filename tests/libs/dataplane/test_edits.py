@@ -15,6 +15,7 @@ from anyio import to_thread
 from attrs import evolve
 from tests.integration.traffic import Connection, backend
 from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host, make_tenure
@@ -87,13 +88,6 @@ class Rig:
         """Return the bodies that new clients get."""
         return {(await ask(await self.connect(context)))[1].decode() for _ in range(times)}
 
-    async def until(self, see, wanted=True):
-        with anyio.move_on_after(30):
-            while (await seen if hasattr(seen := see(), "__await__") else seen) != wanted:
-                await anyio.sleep(0.05)
-            return
-        pytest.fail(f"it is not {wanted}: {self.reports[-1:]}")
-
     @property
     def problem(self):
         return self.reports[-1].problem + self.reports[-1].warning if self.reports else ""
@@ -147,7 +141,7 @@ async def test_edit_of_the_interval_keeps_a_backend_down(provider, tmp_path):
     async with open_rig(provider, tmp_path) as rig:
         replica, primary = rig.backend("replica", passes=()), rig.backend("primary")
         async with rig.serve(replica, primary, check=ONCE) as serving:
-            await rig.until(lambda: [it.is_up for it in rig.reports[-1].backends], [False, True])
+            await until(lambda: [it.is_up for it in rig.reports[-1].backends], [False, True])
             since, told = rig.reports[-1].backends[0].since, len(rig.reports)
             assert serving.edit(rig.listener(replica, primary, check=evolve(ONCE, interval=1800)))
             assert await rig.who() == {"primary"}
@@ -159,7 +153,7 @@ async def test_takeover_needs_no_check_after_standing_by(provider, tmp_path):
     async with open_rig(provider, tmp_path) as rig:
         listener = rig.listener(rig.backend("replica", passes=()), rig.backend("primary"), check=ONCE)
         async with rig.proxy.stand_by(listener, rig.reports.append) as standby:
-            await rig.until(lambda: sorted(rig.checks), ["primary", "replica"])
+            await until(lambda: sorted(rig.checks), ["primary", "replica"])
             for _ in range(2):
                 standby.listen(make_tenure(seconds=3600))
                 standby.relay()
@@ -203,7 +197,7 @@ async def test_envoy_applies_an_edit_to_a_kept_connection(tmp_path):
 
             assert await is_trusted()
             assert serving.edit(rig.listener(one))
-            await rig.until(is_trusted, False)
+            await until(is_trusted, False)
 
 
 @every_http_proxy
@@ -232,18 +226,18 @@ async def test_changed_files_are_used_and_broken_ones_are_not(provider, tmp_path
         async with rig.serve(one, tls=tls, backend_tls=BackendTls(ca_file=trust)):
             assert not await is_served(authority)
             trust.write_text(authority.file.read_text())
-            await rig.until(lambda: is_served(authority))
+            await until(lambda: is_served(authority))
             for file in (front, trust):
                 good = file.read_text()
                 file.write_text(good[:200])
-                await rig.until(lambda file=file: f"{file} cannot be used" in rig.problem)
+                await until(lambda file=file: f"{file} cannot be used" in rig.problem)
                 assert "its old content stays in use" in rig.problem
                 os.kill(rig.proxy.status()["workers"][0], signal.SIGKILL)
-                await rig.until(lambda: is_served(authority))
+                await until(lambda: is_served(authority))
                 file.write_text(good)
             front.write_text(second.issue("shop.example").read_text())
-            await rig.until(lambda: is_served(second))
-            await rig.until(lambda: rig.problem, "")
+            await until(lambda: is_served(second))
+            await until(lambda: rig.problem, "")
 
 
 @pytest.fixture
@@ -272,14 +266,14 @@ async def test_connection_outlives_the_answer_but_not_the_name(answers, tmp_path
             kept = await rig.connect()
             assert (await ask(kept))[1] == b"first"
             answers[:] = ["127.0.0.2"]
-            await rig.until(rig.who, {"second"})
+            await until(rig.who, {"second"})
             assert (await ask(kept))[1] == b"first"
             answers[:] = [socket.EAI_NONAME]
-            await rig.until(lambda: "shop.example no longer exists" in rig.problem)
-            await rig.until(lambda: [it.backend.address for it in rig.reports[-1].backends], ["shop.example"])
+            await until(lambda: "shop.example no longer exists" in rig.problem)
+            await until(lambda: [it.backend.address for it in rig.reports[-1].backends], ["shop.example"])
             assert (await ask(kept))[1] == b"first"
             serving.set_backends([rig.backend("third")])
-            await rig.until(rig.who, {"third"})
+            await until(rig.who, {"third"})
             with pytest.raises(OSError, match=r"reset|pipe"):
                 await ask(kept)
 
@@ -291,7 +285,7 @@ async def test_next_process_has_the_answer_without_a_resolver(provider, answers,
             answers[:] = [answer]
             async with open_rig(provider, tmp_path) as rig, rig.serve(Backend(address="shop.example", port=port)):
                 assert await rig.who() == {"ok"}
-                await rig.until(lambda: any((tmp_path / "names").glob("*")))
+                await until(lambda: any((tmp_path / "names").glob("*")))
                 assert rig.problem == ""
 
 
@@ -304,13 +298,11 @@ async def test_standby_knows_that_it_could_not_serve(provider, tmp_path):
         async with rig.proxy.stand_by(
             rig.listener(rig.backend("primary"), check=ONCE, tls=tls), rig.reports.append
         ) as standby:
-            await rig.until(lambda: "late.pem cannot be used" in rig.problem and rig.reports[-1].is_unusable)
+            await until(lambda: "late.pem cannot be used" in rig.problem and rig.reports[-1].is_unusable)
             certificate.write_text(Authority(tmp_path).issue("shop.example").read_text())
-            await rig.until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("", False))
+            await until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("", False))
             standby.set_backends([replica])
-            await rig.until(
-                lambda: (rig.problem, rig.reports[-1].is_unusable), ("none of its 1 backends answers", True)
-            )
+            await until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("none of its 1 backends answers", True))
 
 
 async def test_thousand_first_checks_take_few_reports(tmp_path):
@@ -322,5 +314,5 @@ async def test_thousand_first_checks_take_few_reports(tmp_path):
         ]
         async with rig.serve(*refusing, one, check=BackendCheck(type="tcp", interval=3600, timeout=20)):
             assert await rig.who() == {"one"}
-            await rig.until(lambda: sum(it.is_up for it in rig.reports[-1].backends), 1)
+            await until(lambda: sum(it.is_up for it in rig.reports[-1].backends), 1)
             assert len(rig.reports) < 200

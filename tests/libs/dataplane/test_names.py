@@ -11,7 +11,8 @@ from threading import Event as ThreadEvent  # noqa: TID251  a resolver that take
 from typing import Any
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group, sleep
+from tests.waiting import until
 
 from kubevip import Backend
 from kubevip_dataplane._control.names import MOST_LOOKUPS, Names
@@ -75,12 +76,6 @@ async def following(*backends):
         tg.start_soon(names.run)
         yield seen
         tg.cancel_scope.cancel()
-
-
-async def until(is_done) -> None:
-    with fail_after(20):
-        while not is_done():
-            await sleep(0.001)
 
 
 def test_process_ends_while_resolver_is_dead(anyio_backend_name: str) -> None:

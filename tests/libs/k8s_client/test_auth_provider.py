@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from aiohttp import web
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group
+from tests.waiting import until
 
 from kubevip_k8s import Access, NoAccess
 from kubevip_k8s._http.session import Sessions
@@ -174,9 +175,7 @@ async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, mon
     async with running(Issuer(lasts=timedelta(0)), tmp_path) as issuer, create_task_group() as tg:
         sessions = Sessions(Access(kubeconfig=with_provider(tmp_path, "oidc", issuer.config())))
         tg.start_soon(sessions.follow)
-        with fail_after(60):
-            while len(issuer.given) < 2:
-                await sleep(0.01)
+        await until(lambda: len(issuer.given) >= 2)
         tg.cancel_scope.cancel()
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
+from tests.waiting import until
 
 from kubevip_k8s import CONFIG_MAPS
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Raw, Stall
@@ -98,8 +99,7 @@ async def test_fake_server_forgets_a_client_that_leaves_a_stall(cluster: FakeClu
         async with served(cluster) as place:
             async with await anyio.connect_tcp(place.host, place.port) as stream:
                 await stream.send(asked(cluster))
-            while not cluster.requests:
-                await anyio.sleep(0.01)
+            await until(lambda: cluster.requests)
 
 
 async def test_fake_server_ends_a_watch_when_its_client_leaves(cluster: FakeCluster, place: Served) -> None:
@@ -108,8 +108,7 @@ async def test_fake_server_ends_a_watch_when_its_client_leaves(cluster: FakeClus
             await stream.send(asked(cluster, f"{PATH}?watch=true"))
             assert (await stream.receive()).startswith(b"HTTP/1.1 200")
             assert len(cluster.watches) == 1
-        while cluster.watches:
-            await anyio.sleep(0.01)
+        await until(lambda: not cluster.watches)
 
 
 async def test_fake_server_breaks_a_watch_in_the_middle(cluster: FakeCluster, place: Served) -> None:

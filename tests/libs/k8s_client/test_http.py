@@ -11,6 +11,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 from anyio.streams.tls import TLSListener
+from tests.waiting import until
 
 from kubevip_k8s import (
     Access,
@@ -289,9 +290,7 @@ async def test_client_keeps_old_credentials_when_the_file_breaks(
         async with open_api(Access(kubeconfig=kubeconfig(tmp_path, server.port))) as api:
             await api.request("GET", "/version", timeout_seconds=5)
             (tmp_path / "kubeconfig").write_text("{")
-            with anyio.fail_after(10):
-                while "goes on with what it read before" not in caplog.text:
-                    await anyio.sleep(0.01)
+            await until(lambda: "goes on with what it read before" in caplog.text)
             assert await api.request("GET", "/version", timeout_seconds=5) == {}
 
 

@@ -7,7 +7,8 @@ from random import Random
 from urllib.error import HTTPError
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group, fail_after
+from tests.waiting import until
 
 from kubevip_k8s import CONFIG_MAPS, EVENT_BURST, NAMESPACES, Notice, Reflector, open_api
 from kubevip_k8s._events import EventLimit
@@ -42,8 +43,7 @@ async def test_reflector_reads_the_largest_objects(api_server, tmp_path):
                 requests = reflector.requests
                 create("d", ownerReferences=[OWNER])
                 create("small")
-                while ("large", "small") not in reflector.objects:
-                    await sleep(0.05)
+                await until(lambda: ("large", "small") in reflector.objects)
             assert [name for _, name in reflector.objects] == [*"abcd", "small"]
             assert reflector.requests <= requests + 1  # the watch, and no new list
             tg.cancel_scope.cancel()

@@ -19,6 +19,7 @@ from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.checkout import PARTS
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
+from tests.waiting import until
 
 from kubevip import BackendCheck, Duration, Section, structure
 from kubevip._plugins.machine import read_machine
@@ -149,8 +150,7 @@ async def balancing(at: Scene, form: Form, folder: Path, wanted):
         async with anyio.create_task_group() as listeners:
             for one in wanted:
                 listeners.start_soon(serve, one)
-            while len(serving) < len(wanted):
-                await anyio.sleep(0.05)
+            await until(lambda: len(serving) >= len(wanted))
             yield lambda: ask(at, form, PORT)[:2] in ("a ", "b ")
             listeners.cancel_scope.cancel()
 
@@ -232,17 +232,9 @@ def generation() -> int:
         return netlink.generation()
 
 
-async def until(see, what: str) -> None:
-    with anyio.move_on_after(30):
-        while not await run_sync(see):
-            await anyio.sleep(0.02)
-        return
-    raise AssertionError(f"not within 30 s: {what}")
-
-
 async def disturb(has_effect, form: Form) -> str:
     """Do to the ruleset what administrators do, and see the writer mend its tables each time; return the saved text."""
-    await until(has_effect, "an effect")
+    await until(partial(run_sync, has_effect), explain=lambda: "an effect")
     if form == FORMS[0]:
         at_rest = generation()
         await anyio.sleep(2.5)
@@ -263,6 +255,10 @@ async def disturb(has_effect, form: Form) -> str:
         listed = subprocess.run(["nft", "list", "chain", family, name, "original"], capture_output=True, text=True)
         return re.findall(r"original_\w+", listed.stdout)
 
+    def has_new_tables() -> bool:
+        now = stamp()
+        return len(now) == 1 and now[0] not in old
+
     loads = ["flush ruleset\n" + saved]
     if form.count == 1:
         loads += [saved, "flush ruleset\n" + ADMINISTRATORS, f"flush table {family} {name}"]
@@ -271,8 +267,8 @@ async def disturb(has_effect, form: Form) -> str:
     for text in loads:
         old.update(stamp())
         await run_sync(load, text)
-        await until(lambda: len(now := stamp()) == 1 and now[0] not in old, f"new tables after {text[:40]!r}")
-        await until(has_effect, f"an effect after {text[:40]!r}")
+        await until(partial(run_sync, has_new_tables), explain=lambda text=text: f"new tables after {text[:40]!r}")
+        await until(partial(run_sync, has_effect), explain=lambda text=text: f"an effect after {text[:40]!r}")
     return saved
 
 

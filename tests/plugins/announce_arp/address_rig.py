@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-import anyio
 import attrs
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
+from tests.waiting import until
 
 from kubevip import Health, Host, VirtualIP
 from kubevip.testing import ManualTenure, make_host, make_tenure
@@ -43,9 +43,7 @@ class Recorded:
         self.healths.append(health)
 
     async def has_reported(self, test: Callable[[Health], bool], seconds: float = 3.0) -> Health:
-        with anyio.fail_after(seconds):
-            while not (self.healths and test(self.healths[-1])):
-                await sleep(0.01)
+        await until(lambda: self.healths and test(self.healths[-1]), seconds=seconds)
         return self.healths[-1]
 
 

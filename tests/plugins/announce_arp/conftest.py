@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, NoReturn
 import anyio
 import pytest
 from tests.ipv6 import wait_for_local_routes
+from tests.waiting import LIMIT_SECONDS
 from trio._core import _thread_cache  # noqa: TID251 see run_inside
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ CLONE_NEWNET = 0x40000000
 MAC = bytes.fromhex("02000000aa01")  # of e0
 PEER_MAC = bytes.fromhex("02000000aa02")  # of e1
 PEER4, PEER6 = IPv4Address("10.9.0.2"), IPv6Address("2001:db8:9::2")
-SECONDS = 90
+SECONDS = LIMIT_SECONDS + 20
 
 SETUP = """
 link set lo up

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep
+from tests.waiting import until
 
 from kubevip import Health, Level, Tenure, VirtualIP
 from kubevip.errors import AnnounceError
@@ -138,8 +139,7 @@ async def test_withdrawal_returns_when_the_announcer_ends_meanwhile(tmp_path: Pa
                 tg.start_soon(hold, 1)
                 await held.wait()
                 end[0].set()
-                while not kernel.lowers.is_set():
-                    await sleep(0.001)
+                await until(kernel.lowers.is_set)
                 end[1].set()
                 await sleep(0.01)  # waits for its turn
                 running.cancel_scope.cancel()

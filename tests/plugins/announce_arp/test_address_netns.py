@@ -25,6 +25,7 @@ from tests.plugins.announce_arp.address_rig import (
     routes,
     strip,
 )
+from tests.waiting import until
 
 from kubevip import Duration, Health, Level, Place, Places, VirtualIP
 from kubevip.abc import SupportsPreparation
@@ -284,9 +285,8 @@ async def test_announcer_restores_addresses_when_the_link_is_up_again(wire: Wire
         shell("ip neighbour replace 10.9.0.2 lladdr 02:00:00:00:aa:02 dev e0")
         await recorded.has_reported(lambda health: health.level is Level.GOOD)
         assert await run_sync(wire.answers, "10.9.0.100") == {"arp", "ping"}
-        with anyio.fail_after(5):  # the kernel adds the route of an IPv6 address a moment after it
-            while await run_sync(wire.answers, "2001:db8:9::100") != {"ndp", "ping"}:
-                await sleep(0.05)
+        # The kernel adds the route of an IPv6 address a moment after the address.
+        await until(lambda: run_sync(wire.answers, "2001:db8:9::100"), {"ndp", "ping"}, seconds=5)
 
 
 async def test_announcer_restores_the_address_when_its_device_returns(wire: Wire, shell: Shell, tmp_path: Path) -> None:
@@ -319,9 +319,7 @@ async def test_address_stays_on_a_renamed_device_and_log_says_how(
         assert Ownership("10.9.0.100", "lan0") in read_owned(tmp_path)
 
         shell("ip address del 10.9.0.100/32 dev lan0")  # it is repaired there, too
-        with anyio.fail_after(3):
-            while await run_sync(wire.answers, "10.9.0.100") != {"arp", "ping"}:
-                await sleep(0.05)
+        await until(lambda: run_sync(wire.answers, "10.9.0.100"), {"arp", "ping"}, seconds=3)
 
         shell("ip link set lan0 name e0")
         await recorded.has_reported(lambda health: health == Health())

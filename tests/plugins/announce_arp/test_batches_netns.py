@@ -14,6 +14,7 @@ import pytest
 from anyio import fail_after, sleep
 from anyio.to_thread import run_sync
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip import Handover, Health, Lease, Tenure, VirtualIP
 from kubevip.errors import AnnounceError
@@ -43,12 +44,6 @@ def anyio_backend() -> str:
 async def on_device(shell: Any) -> int:
     """Return how many of the addresses are on their device."""
     return (await run_sync(shell, "ip -o address show dev e0")).count("/32")
-
-
-async def until(shell: Any, count: int) -> None:
-    with anyio.fail_after(10):
-        while await on_device(shell) != count:
-            await anyio.sleep(0.02)
 
 
 @asynccontextmanager
@@ -129,9 +124,9 @@ async def test_unclaimed_address_goes_with_its_tenure(wire: Any, shell: Any, tmp
     async with prepared(tmp_path) as (address, _, ready):
         await address.raise_all([(vip, led[vip.group]) for vip in VIPS])
         led["g0"].end()
-        await until(shell, COUNT - COUNT // 3)
+        await until(lambda: on_device(shell), COUNT - COUNT // 3)
         await ready.aclose()
-        await until(shell, 0)
+        await until(lambda: on_device(shell), 0)
 
 
 async def test_addresses_stay_when_the_node_leads_again(wire: Any, shell: Any, tmp_path: Any) -> None:
@@ -168,8 +163,7 @@ async def test_event_of_a_link_ends_the_delay_of_address_events(wire: Any, shell
         shell(ADD_MANY)
         async with anyio.create_task_group() as tg:
             tg.start_soon(known.run)
-            while not known.where(ip_address("10.9.1.1")):
-                await sleep(0.01)
+            await until(lambda: known.where(ip_address("10.9.1.1")))
             shell("ip link set e0 down")
             await down.wait()
             tg.cancel_scope.cancel()
@@ -188,8 +182,7 @@ async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell
             tg.start_soon(known.run)
             await has_read.wait()
             shell("ip address add 10.9.2.1/32 dev e0")
-            while not known.where(ip_address("10.9.2.1")):
-                await sleep(0.01)
+            await until(lambda: known.where(ip_address("10.9.2.1")))
             tg.cancel_scope.cancel()
     assert known.where(ip_address("10.9.1.200"))
 

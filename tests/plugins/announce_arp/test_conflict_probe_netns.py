@@ -14,6 +14,7 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
@@ -196,9 +197,7 @@ async def test_node_takes_over_at_once_what_a_member_announced(wire: Wire, tmp_p
         async with ADDRESS.open(AddressConfig(), host_of(directory, "n1", "n2")) as announcer:
             async with announcer.prepare(vip):
                 wire.send(frame)
-                with fail_after(5):
-                    while not read_announced(directory):
-                        await sleep(0.02)
+                await until(lambda: read_announced(directory), seconds=5)
             assert read_announced(directory) == {str(vip.address)}
             assert await claim(announcer, vip, 7) < 0.5
             assert probes(wire, vip) == 0
@@ -273,9 +272,7 @@ async def test_standby_asks_the_holder_to_announce(wire: Wire, tmp_path: Path, v
         async with announcer.prepare(vip):
             assert await wire.hears(mark_of("test", "api", "n1"), 5)
             wire.send(frames[-1])
-            with fail_after(10):
-                while str(vip.address) not in read_announced(tmp_path):
-                    await sleep(0.01)
+            await until(lambda: str(vip.address) in read_announced(tmp_path))
         await claim(announcer, vip)
         assert probes(wire, vip) == 0
 

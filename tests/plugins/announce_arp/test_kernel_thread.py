@@ -7,7 +7,8 @@ import time
 from typing import TYPE_CHECKING, cast
 
 import pytest
-from anyio import Event, create_task_group, fail_after, sleep
+from anyio import Event, create_task_group, fail_after
+from tests.waiting import until
 
 from kubevip_announce_arp._upkeep.kernel import Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
@@ -122,8 +123,7 @@ async def test_thread_reports_a_renewal_only_when_something_is_odd() -> None:
         thread.set_renewing({"a": lambda: 1.0})
         with fail_after(10):
             thread.renew()
-            while not kernel.renewed:
-                await sleep(0.001)
+            await until(lambda: kernel.renewed)
             kernel.goes_wrong = True
             thread.renew()
             await finished.wait()

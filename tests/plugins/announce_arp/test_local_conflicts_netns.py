@@ -12,6 +12,7 @@ import pytest
 from anyio import create_task_group, fail_after, sleep, sleep_forever
 from anyio.to_thread import run_sync
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import VirtualIP
 from kubevip.errors import AnnounceError
@@ -103,9 +104,7 @@ async def test_follower_stands_by_when_the_machine_lost_the_address(wire: Wire, 
     async with instance(tmp_path) as announcer:
         assert await follow(announcer, VIP4) != ""
         shell("ip address del 10.9.0.100/24 dev e0")
-        with fail_after(10):
-            while await follow(announcer, VIP4) != "":
-                await sleep(0.01)
+        await until(lambda: follow(announcer, VIP4), "")
 
 
 @BOTH
@@ -143,15 +142,11 @@ async def test_holder_lets_go_of_what_the_machine_gets_later(wire: Wire, shell: 
         await tg.start(held)
         assert "10.9.0.100/32" in await run_sync(shell, "ip address show dev e0")
         shell("ip address add 10.9.0.100/24 dev e0")
-        with fail_after(10):
-            while not ended:
-                await sleep(0.01)
+        await until(lambda: ended)
         shown = await run_sync(shell, "ip address show dev e0")
         assert "10.9.0.100/24" in shown
         assert "10.9.0.100/32" not in shown
-        with fail_after(10):
-            while not await run_sync(answered(wire, VIP4)):
-                await sleep(0.01)
+        await until(lambda: run_sync(answered(wire, VIP4)))
 
 
 async def test_node_stands_by_for_an_address_that_it_gave_up(wire: Wire, shell: Shell, tmp_path: Path) -> None:
@@ -197,9 +192,7 @@ async def test_follower_refuses_what_another_instance_stands_by_for(wire: Wire, 
             await sleep(0.1)
             assert "instance 'team-a'" in await follow(second, VIP4)
             tg.cancel_scope.cancel()
-        with fail_after(10):
-            while await follow(second, VIP4) != "":
-                await sleep(0.01)
+        await until(lambda: follow(second, VIP4), "")
 
 
 async def test_two_instances_never_both_get_an_address(wire: Wire, tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group
+from tests.waiting import until
 
 from kubevip_announce_arp._arp.packet_socket import claims_filter, every_claim_filter
 from kubevip_announce_arp._arp.segment import Segment
@@ -124,9 +125,7 @@ async def test_segment_narrows_its_filter_when_no_more_addresses_come(kernel: Ke
         segment.watch(address)
     assert kernel.filters == [every_claim_filter(ETHERTYPE_ARP)]
 
-    with fail_after(10):
-        while len(kernel.filters) < 2:
-            await sleep(0.01)
+    await until(lambda: len(kernel.filters) >= 2)
     assert kernel.filters[1:] == [arp(*crowd)]
 
 

@@ -11,12 +11,12 @@ import select
 import signal
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, contextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
 
 import yaml
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
@@ -25,15 +25,6 @@ from kubevip_lab._network.daemon import Daemon, command_line, send
 from kubevip_lab._network.host import Host
 
 PATIENCE_SECONDS = 40.0
-
-
-def wait_for(test, seconds=PATIENCE_SECONDS, explain=lambda: ""):
-    """Return the first true result of `test()`."""
-    end = time.monotonic() + seconds
-    while not (result := test()):
-        assert time.monotonic() < end, f"not within {seconds:g} s: {explain()}"
-        time.sleep(0.05)  # noqa: TID251
-    return result
 
 
 def run(host, *arguments, text=None):
@@ -179,10 +170,13 @@ class Node:
     def peers(self):
         return {it["name"]: it for it in self.status().get("peers", ())}
 
-    def wait_for(self, test, seconds=PATIENCE_SECONDS, explain=lambda: ""):
-        return wait_for(
-            test, seconds, lambda: "\n".join((str(explain()), str(self.peers()), *self.daemon.last_lines(25)))
-        )
+    def wait_for(self, test, seconds=PATIENCE_SECONDS, explain=str):
+        """The limit is shorter than the hold times and watchdogs of the tests, so their expiry does not pass."""
+
+        def describe():
+            return "\n".join((str(explain()), str(self.peers()), *self.daemon.last_lines(25)))
+
+        return wait_until(test, seconds=seconds, explain=describe)
 
     def process(self, word):
         """Return the process whose command line has `word`: "kubevip\\0run", "launch", "speaker", "kernel"."""

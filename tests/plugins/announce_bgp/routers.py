@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from tests.plugins.announce_bgp.network import kernel_routes, run, wait_for
+from tests.plugins.announce_bgp.network import kernel_routes, run
+from tests.waiting import wait_until
 
 from kubevip_lab._network.daemon import Daemon, send
 
@@ -108,7 +109,7 @@ class Bird(Router):
     def start_with(self, text):
         (self.folder / "bird.conf").write_text(text)
         self.run_daemon("bird", "-f", "-c", self.folder / "bird.conf", "-s", self.folder / "bird.ctl")
-        wait_for((self.folder / "bird.ctl").exists, explain=(self.folder / "log").read_text)
+        wait_until((self.folder / "bird.ctl").exists, explain=(self.folder / "log").read_text)
 
     def ask(self, query):
         command = [shutil.which("birdc", path=SYSTEM_PATH), "-s", self.folder / "bird.ctl", query]
@@ -169,7 +170,7 @@ class Frr(Router):
             places = ["-f", self.folder / f"{name}.conf", "-i", self.folder / f"{name}.pid", "-z", self.folder / "api"]
             places += ["--bfdctl", self.folder / "bfd"] * (name == "bfdd")
             self.run_daemon(name, *places, "--vty_socket", self.folder, "-P", 0, "--log", "stdout")
-            wait_for((self.folder / f"{name}.vty").exists, explain=(self.folder / "log").read_text)
+            wait_until((self.folder / f"{name}.vty").exists, explain=(self.folder / "log").read_text)
 
     def ask(self, query):
         return json.loads(run(self.host, "vtysh", "--vty_socket", str(self.folder), "-c", f"{query} json"))

@@ -4,10 +4,10 @@ import json
 import os
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 
 import pytest
+from tests.waiting import wait_until
 
 from kubevip_cloud_provider._allocation.claim import Rules, read_claim
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NAMESPACES, SERVICES
@@ -16,7 +16,6 @@ pytestmark = pytest.mark.apiserver
 
 NAMESPACES_HERE = ("left", "right")
 SERVICES_EACH = 15
-DEADLINE_SECONDS = 60
 
 
 @contextmanager
@@ -54,13 +53,12 @@ def test_two_processes_give_each_service_its_own_address(api_server, tmp_path):
         for namespace, name in names:
             spec = {"type": "LoadBalancer", "ports": [{"port": 80}]}
             server.ask("POST", SERVICES.path(namespace), {"metadata": {"name": name}, "spec": spec})
-        deadline = time.monotonic() + DEADLINE_SECONDS
-        while True:
+
+        def read_complete_claims():
             claims = [read_claim(found, Rules()) for found in services(server)]
-            if all(claim.given and claim.annotation for claim in claims):
-                break
-            assert time.monotonic() < deadline, log.read_text()
-            time.sleep(0.2)  # noqa: TID251 -- another process works
+            return all(claim.given and claim.annotation for claim in claims) and claims
+
+        claims = wait_until(read_complete_claims, explain=log.read_text)
         given = {claim.given[0] for claim in claims}
         assert len(given) == len(names)
         assert {claim.annotation for claim in claims} == set(map(str, given))
@@ -75,8 +73,6 @@ def test_two_processes_give_each_service_its_own_address(api_server, tmp_path):
         assert pools["cidr-right"]["used"] == len(names)
         for namespace, name in names:  # the first provider to see it releases it
             server.ask("DELETE", SERVICES.path(namespace, name))
-        while services(server):
-            assert time.monotonic() < deadline + DEADLINE_SECONDS, log.read_text()
-            time.sleep(0.2)  # noqa: TID251 -- as above
+        wait_until(lambda: not services(server), explain=log.read_text)
     notes = [event["note"] for event in server.ask("GET", EVENTS.path("left"))["items"]]
     assert any(note.startswith("has the address 192.168.0.") for note in notes)

@@ -12,7 +12,7 @@ from tests.plugins.cloud_provider.running import addresses, cluster_with, provid
 from tests.plugins.control_plane.test_pools_manifest import manifest
 from tests.plugins.control_plane.test_rights import KINDS, without_one
 from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.test_group_agent import until
+from tests.waiting import until_thread_is_done
 
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
 from kubevip_k8s.options import PoolPlaces
@@ -84,7 +84,7 @@ async def run_pod(objects, folder, *, entries, selects=True, **pools):
         ) as source,
     ):
         tg.start_soon(group.run, reports.append)
-        await until(lambda: reports)
+        await until_thread_is_done(lambda: reports)
         put_service(cluster, b, externalTrafficPolicy="Local")
         source.hold("192.168.0.200")
         await sleep(30)

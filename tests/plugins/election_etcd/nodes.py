@@ -9,6 +9,7 @@ from typing import Any
 
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
+from tests.waiting import until
 
 from kubevip import Candidacy, Duration, Following, Latest, Leadership, Leading, Placement
 from kubevip.testing import make_host
@@ -76,9 +77,7 @@ class Nodes:
 
     async def nobody(self, seconds: float = 15.0) -> None:
         """Wait until none of them holds it."""
-        with fail_after(seconds):
-            while any(node.leads() for node in self.all):
-                await sleep(0.002)
+        await until(lambda: not any(node.leads() for node in self.all), seconds=seconds)
 
     async def watch(self, seconds: float) -> set[str]:
         """Return who held the group within the next seconds."""

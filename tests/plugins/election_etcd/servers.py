@@ -6,7 +6,6 @@ import json
 import signal
 import socket
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Generator, Sequence
@@ -14,10 +13,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.waiting import wait_until
+
 from kubevip.testing import free_port
 from kubevip_k8s.testing.real import find_program
 
-START_SECONDS, STOP_SECONDS = 60.0, 10.0
+STOP_SECONDS = 10.0
 HOW = "no etcd: `make apiserver` unpacks one, or put one on PATH"
 
 
@@ -58,6 +59,9 @@ class Member:
             self.process.wait(STOP_SECONDS)
             self.process = None
 
+    def read_log(self) -> str:
+        return (self.directory / f"{self.name}.log").read_text()[-2000:]
+
     def ask(self, path: str, body: object) -> Any:
         """Ask its JSON gateway, without any client of ours. Only without TLS."""
         request = urllib.request.Request(f"{self.url}/v3/{path}", data=json.dumps(body).encode())
@@ -94,23 +98,14 @@ def running(
 def await_listening(member: Member) -> None:
     """Wait until it takes connections."""
     host, _, port = member.url.rpartition("/")[2].partition(":")
-    deadline = time.monotonic() + START_SECONDS
-    while True:
-        try:
-            socket.create_connection((host, int(port)), timeout=1).close()
-            return
-        except OSError:
-            assert time.monotonic() < deadline, (member.directory / f"{member.name}.log").read_text()[-2000:]
-            time.sleep(0.05)  # noqa: TID251 -- a process outside says nothing when it is ready
+    wait_until(
+        lambda: socket.create_connection((host, int(port)), timeout=1).close(),
+        None,
+        explain=member.read_log,
+        ignoring=OSError,
+    )
 
 
 def await_ready(member: Member) -> None:
     """Wait until it serves, and its cluster has a leader."""
-    deadline = time.monotonic() + START_SECONDS
-    while True:
-        try:
-            member.ask("kv/range", {"key": "AA=="})
-            return
-        except OSError:
-            assert time.monotonic() < deadline, (member.directory / f"{member.name}.log").read_text()[-2000:]
-            time.sleep(0.05)  # noqa: TID251 -- a process outside says nothing when it is ready
+    wait_until(lambda: member.ask("kv/range", {"key": "AA=="}), explain=member.read_log, ignoring=OSError)

@@ -13,6 +13,7 @@ from cryptography import x509
 from tests.plugins.election_etcd.nodes import opened, standing
 from tests.plugins.election_etcd.servers import Member, running
 from tests.plugins.election_raft.certificates import make_own
+from tests.waiting import until
 
 from kubevip_election_raft._tls.authority import new_authority
 
@@ -142,9 +143,7 @@ async def test_user_works_before_and_after_auth_is_enabled(tmp_path: Path) -> No
         add_users(member)
         async with standing(tmp_path, member.url, "n1", "n2", **user(tmp_path)) as nodes:
             assert await nodes.holder() is nodes["n1"]
-            with fail_after(20):
-                while nodes["n1"].election.status()["groups_without_spare"]:
-                    await sleep(0.01)
+            await until(lambda: not nodes["n1"].election.status()["groups_without_spare"], seconds=20)
             member.ask("auth/enable", {})
             nodes["n1"].stop()
             assert await nodes.holder() is nodes["n2"]

@@ -11,6 +11,7 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, sleep, to_thread
 from tests.plugins.election_etcd.nodes import opened, standing
 from tests.plugins.election_etcd.servers import Member
+from tests.waiting import until
 
 from kubevip import Duration, Following, Leading, Placement
 from kubevip.abc import SupportsFitness, SupportsMarks, SupportsPlacement, SupportsStatus
@@ -60,9 +61,7 @@ async def test_preferred_node_gets_its_group_back(etcd_server: Member, tmp_path:
     placement = Placement(prefer=("n2", "n1"), fail_back_seconds=1.0)
     async with standing(tmp_path, etcd_server.url, "n3", "n1", "n2", placement=placement) as nodes:
         began = current_time()
-        with fail_after(10):
-            while not nodes["n2"].leads():
-                await sleep(0.01)
+        await until(nodes["n2"].leads, seconds=10)
         assert current_time() - began > 0.5
         assert await nodes.watch(2) == {"n2"}
         nodes["n2"].stop()
@@ -98,9 +97,7 @@ async def test_etcds_own_candidates_take_part(etcd_server: Member, tmp_path: Pat
             tg.start_soon(nodes["n2"].stand)
             assert await nodes.watch(0.5) == {"n1"}
             nodes["n1"].stop()
-            with fail_after(5):
-                while nodes["n2"].now["api"] != Following(leader="me"):
-                    await sleep(0.01)
+            await until(lambda: nodes["n2"].now["api"], Following(leader="me"), seconds=5)
             assert await nodes.watch(1) == set()
             await ask("lease/revoke", {"ID": lease})
             assert await nodes.holder() is nodes["n2"]
@@ -110,9 +107,9 @@ async def test_etcds_own_candidates_take_part(etcd_server: Member, tmp_path: Pat
 async def test_ttl_below_the_election_timeout_is_refused(etcd_server: Member, tmp_path: Path) -> None:
     async with opened(tmp_path, etcd_server.url, "n1", ttl=Duration(1)) as (node,), create_task_group() as tg:
         tg.start_soon(node.stand)
-        with fail_after(10):
-            while "ttl: 1 s is too short for this etcd" not in str(node.election.status().get("waiting")):
-                await sleep(0.01)
+        await until(
+            lambda: "ttl: 1 s is too short for this etcd" in str(node.election.status().get("waiting")), seconds=10
+        )
         assert not node.leads()
         tg.cancel_scope.cancel()
 
@@ -130,9 +127,7 @@ async def test_nodes_know_each_other_by_their_leases(etcd_server: Member, tmp_pa
     async with standing(tmp_path, etcd_server.url, "n1", "n2") as nodes:
         first, second = (node.election for node in nodes.all)
         assert isinstance(first, SupportsMarks)
-        with fail_after(10):
-            while len(first.marks("api")) < 2:
-                await sleep(0.01)
+        await until(lambda: len(first.marks("api")) >= 2, seconds=10)
         own, other = first.marks("api")
         assert (own, other) == (first.status()["lease"], second.status()["lease"])
         assert second.marks("api") == (other, own)
@@ -165,17 +160,13 @@ async def test_thousand_groups_hang_on_one_lease(etcd_server: Member, tmp_path: 
         for node in nodes:
             for group in groups:
                 tg.start_soon(node.stand, group)
-            with fail_after(60):
-                while not all(any(one.leads(group) for one in nodes) for group in groups):
-                    await sleep(0.05)
+            await until(lambda: all(any(one.leads(group) for one in nodes) for group in groups))
         first, second = nodes
         assert all(first.leads(group) for group in groups)
         before = await revision(etcd_server)
         for group in groups:
             first.stop(group)
-        with fail_after(60):
-            while not all(second.leads(group) for group in groups):
-                await sleep(0.01)
+        await until(lambda: all(second.leads(group) for group in groups))
         assert await revision(etcd_server) - before < 100  # many keys go in one transaction
         tg.cancel_scope.cancel()
 

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from anyio import create_task_group, current_time, fail_after, sleep, to_thread
+from anyio import create_task_group, current_time, to_thread
 from attrs import evolve
 from tests.plugins.election_etcd.nodes import Node, opened
 from tests.plugins.election_etcd.servers import Member
+from tests.waiting import until
 
 from kubevip import Following
 from kubevip.testing import free_port, make_host
@@ -49,9 +50,7 @@ async def left_by(folder: Path, options: dict[str, Any], then: Callable[[bytes],
         node = Node("n0", election)
         async with create_task_group() as tg:
             tg.start_soon(node.stand)
-            with fail_after(10):
-                while not node.leads():
-                    await sleep(0.01)
+            await until(node.leads, seconds=10)
             (payload,) = wills.values()
             assert payload is not None
             await then(payload)
@@ -63,14 +62,10 @@ async def test_will_of_a_dead_node_lets_its_successor_hold(etcd_server: Member, 
     async def die(payload: bytes) -> None:
         async with opened(tmp_path, etcd_server.url, "n1") as (successor,), create_task_group() as tg:
             tg.start_soon(successor.stand)
-            with fail_after(10):
-                while successor.now.get("api") != Following(leader="n0"):
-                    await sleep(0.01)
+            await until(lambda: successor.now.get("api"), Following(leader="n0"), seconds=10)
             began = current_time()
             await to_thread.run_sync(carry_out, payload)
-            with fail_after(10):
-                while not successor.leads():
-                    await sleep(0.001)
+            await until(successor.leads, seconds=10)
             assert current_time() - began < 2  # of five
             tg.cancel_scope.cancel()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from ipaddress import ip_address
@@ -11,9 +11,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from anyio import CancelScope, Event, create_task_group, current_time, fail_after, sleep
+from anyio import CancelScope, Event, create_task_group, current_time, sleep
 from attrs import evolve
 from tests.event_loops import StallFreeClock
+from tests.waiting import until
 
 from kubevip import Candidacy, Duration, Host, Latest, Leadership, Leading, Placement, Port
 from kubevip.testing import free_port
@@ -152,12 +153,6 @@ def knows_all(election: RaftElection) -> bool:
 
 def membership_of(election: RaftElection) -> Membership:
     return election._driver.node.roster.membership
-
-
-async def until(test: Callable[[], Any]) -> None:
-    with fail_after(15):
-        while not test():
-            await sleep(0.005)
 
 
 def ask_one_that_dies(election: RaftElection, answer: Answer, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Generator
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
+from tests.waiting import until
 
 from kubevip_election_raft._wire.tcp.callbacks import Alarm, call_when_readable
 
@@ -73,9 +74,7 @@ async def test_alarm_rings_once_at_the_time_that_it_was_set_to_last() -> None:
         alarm.set(0.02)
         alarm.set(0.05)
         due = current_time() + 0.05
-        with fail_after(5):
-            while not rung:
-                await sleep(0.005)
+        await until(lambda: rung)
         await sleep(0.05)
         tg.cancel_scope.cancel()
     assert len(rung) == 1
@@ -94,9 +93,7 @@ async def test_alarm_may_be_set_again_while_it_rings() -> None:
     async with create_task_group() as tg:
         tg.start_soon(alarm.run)
         alarm.set(-1)
-        with fail_after(5):
-            while len(rung) < 3:
-                await sleep(0.001)
+        await until(lambda: len(rung) >= 3)
         await sleep(0.02)
         tg.cancel_scope.cancel()
     assert len(rung) == 3

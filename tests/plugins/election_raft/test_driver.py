@@ -15,6 +15,7 @@ import pytest
 from anyio import Event, create_task_group, fail_after, sleep, wait_all_tasks_blocked, wait_readable
 from anyio.lowlevel import checkpoint
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, NoOp, Saved
@@ -122,9 +123,7 @@ class Rig:
             tg.cancel_scope.cancel()
 
     async def until(self, count: int) -> None:
-        with fail_after(10):
-            while len(self.events) < count:
-                await sleep(0.001)
+        await until(lambda: len(self.events) >= count)
 
 
 async def test_vote_is_saved_before_it_is_sent() -> None:

@@ -12,6 +12,7 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import Following, Leading, Placement
 from kubevip.errors import ElectionError
@@ -25,7 +26,7 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft.plugin import RAFT
 
-from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, until
+from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
 

@@ -12,6 +12,7 @@ import pytest
 from anyio import Event, create_task_group
 from attrs import evolve
 from tests.plugins.election_raft.group import decode, encode
+from tests.waiting import until
 
 from kubevip import Leading
 from kubevip.errors import ElectionError, NoDaemonError
@@ -41,7 +42,7 @@ from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import COMMAND, RAFT
 
 from .group import Group
-from .members import Stand, config, host, moved, until
+from .members import Stand, config, host, moved
 from .test_newcomers import ask_for_vote, newcomer
 
 N1 = Process(name="n1", incarnation=1, disk_id=11)

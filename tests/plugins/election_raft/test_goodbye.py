@@ -17,6 +17,7 @@ from anyio import create_task_group, to_thread
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.waiting import until
 
 from kubevip import Port
 from kubevip.testing import free_port
@@ -34,7 +35,7 @@ from kubevip_keeper._wills import FIRST_NOTICE
 from .certificates import make_keys
 from .members import config, host
 from .test_mutual_tls import member
-from .test_transport import Peer, until
+from .test_transport import Peer
 
 pytestmark = pytest.mark.anyio
 

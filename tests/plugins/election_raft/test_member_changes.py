@@ -13,6 +13,7 @@ import pytest
 from anyio import create_task_group, fail_after, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import Latest
 from kubevip.errors import ElectionError
@@ -29,7 +30,7 @@ from kubevip_election_raft.plugin import RAFT
 from kubevip_netfilter.clock import Clock
 
 from .certificates import make_keys
-from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, membership_of, moved, until
+from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, membership_of, moved
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
 

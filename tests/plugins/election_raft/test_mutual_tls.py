@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, sleep, to_thread
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip import Duration, Leading, Port
 from kubevip.testing import free_port
@@ -27,7 +28,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .certificates import NAMES, make_keys
 from .members import Stand, config, host
-from .test_transport import Peer, frame, talk, until
+from .test_transport import Peer, frame, talk
 
 pytestmark = pytest.mark.anyio
 

@@ -4,9 +4,10 @@ import logging
 import os
 
 import pytest
-from anyio import fail_after, sleep
+from anyio import sleep
 from attrs import evolve
 from tests.plugins.election_raft.test_transport import NAMES, Peer, frame, talk
+from tests.waiting import until
 
 from kubevip import Notes
 from kubevip.testing import free_port
@@ -33,12 +34,6 @@ def member(name, port, **more):
 
 def records(count):
     return frozenset(os.urandom(12 + 24 * (number % 2)) for number in range(count))
-
-
-async def until(test):
-    with fail_after(60):
-        while not test():
-            await sleep(0.01)
 
 
 async def test_notes_follow_their_writer_and_outlive_it(port):

@@ -12,6 +12,7 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import Duration, __version__
 from kubevip.abc import SupportsFitness, SupportsPlacement, SupportsRelief, SupportsStatus
@@ -23,7 +24,7 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._machine import pace
 from kubevip_election_raft.plugin import RAFT
 
-from .members import Stand, config, host, until
+from .members import Stand, config, host
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
 

@@ -10,6 +10,7 @@ import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import DrainedBackends, Duration, Machine, Outlook
 from kubevip.errors import ElectionError
@@ -18,7 +19,7 @@ from kubevip_election_raft._config import MemberConfig, Profile, TimingConfig
 from kubevip_election_raft._report.examination import examine
 from kubevip_election_raft.plugin import RAFT
 
-from .members import Stand, config, host, knows_all, until
+from .members import Stand, config, host, knows_all
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_address
 from random import Random
@@ -13,8 +13,9 @@ from typing import Any
 
 import anyio.lowlevel
 import pytest
-from anyio import create_task_group, fail_after, sleep, to_thread
+from anyio import create_task_group, fail_after, to_thread
 from tests.plugins.election_raft.group import encode
+from tests.waiting import until
 
 from kubevip.errors import ElectionError
 from kubevip.testing import free_port
@@ -102,12 +103,6 @@ class Peer:
 @pytest.fixture
 def port() -> int:
     return free_port("127.0.0.1", "127.0.0.2", "127.0.0.3")
-
-
-async def until(test: Callable[[], Any]) -> None:
-    with fail_after(10):
-        while not test():
-            await sleep(0.005)
 
 
 async def test_messages_arrive_in_order_in_both_directions(port: int) -> None:

@@ -2,6 +2,7 @@
 
 import anyio
 import pytest
+from tests.waiting import until
 
 from kubevip.testing import make_host
 from kubevip_election_vrrp._config import VrrpConfig
@@ -16,9 +17,7 @@ async def test_election_takes_a_new_password_and_keeps_it(tmp_path, monkeypatch)
     async with open_election(VrrpConfig(id=1, version=2, password_file=file), make_host(tmp_path)) as election:
         file.write_text("second\n")
         with anyio.fail_after(20):
-            while election._password != b"second":
-                await anyio.sleep(0.01)
+            await until(lambda: election._password, b"second")
             file.unlink()
-            while "No such file" not in str(election.status()):
-                await anyio.sleep(0.01)
+            await until(lambda: "No such file" in str(election.status()))
         assert election._password == b"second"

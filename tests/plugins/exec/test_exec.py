@@ -8,8 +8,9 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import create_task_group, fail_after
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip import Machine, Outlook, Section, Severity, VirtualIP, structure
 from kubevip.errors import AnnounceError, ConfigError
@@ -106,11 +107,9 @@ async def test_cancellation_kills_the_children_too(log):
     with fail_after(30):
         async with create_task_group() as tg:
             tg.start_soon(run_command, ["sh", "-c", f"sleep 60 & echo $! > {log.path}; wait"], {}, None)
-            while not log.lines:
-                await sleep(0.01)
+            await until(lambda: log.lines)
             tg.cancel_scope.cancel()
-        while is_running(log.lines[0]):
-            await sleep(0.01)
+        await until(lambda: not is_running(log.lines[0]))
 
 
 async def test_command_ends_while_its_child_keeps_the_pipe(log):
@@ -228,8 +227,7 @@ async def test_late_command_goes_on_beside_the_next(log, tmp_path):
             await hooks.deliver(change("started"))
             assert hooks.is_busy()
             await hooks.deliver(change("gained", is_held=True))
-            while hooks.is_busy():
-                await sleep(0.02)
+            await until(lambda: not hooks.is_busy())
     assert sorted(log.lines) == ["began", "ended", "next"]
 
 

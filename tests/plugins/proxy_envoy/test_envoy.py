@@ -22,6 +22,7 @@ from grpclib.encoding.base import CodecBase
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 from grpclib.server import Server, Stream
 from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import until
 
 from kubevip import Backend, BackendCheck, Duration, Listener, ListenerHealth
 from kubevip.errors import ProxyError
@@ -148,9 +149,7 @@ async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
         ending.close()
         await ending.wait_closed()
         await answered_by(port, b"b")
-        with anyio.fail_after(20):
-            while [one.is_up for one in reports[-1].backends] != [False, True, False]:
-                await anyio.sleep(0.05)
+        await until(lambda: [one.is_up for one in reports[-1].backends], [False, True, False])
         assert reports[-1].backends[0].reason == "it failed its health check"
 
 
@@ -197,9 +196,7 @@ async def test_envoy_is_started_again_when_it_is_killed(tmp_path: Path) -> None:
         await answered_by(port, b"a")
         pid = proxy.status()["envoy"]  # type: ignore[attr-defined]
         os.kill(pid, signal.SIGKILL)
-        with anyio.fail_after(20):
-            while not any("Envoy ended (SIGKILL)" in report.problem for report in reports):
-                await anyio.sleep(0.01)
+        await until(lambda: any("Envoy ended (SIGKILL)" in report.problem for report in reports))
         await answered_by(port, b"a")
         assert reports[-1].problem == ""
 

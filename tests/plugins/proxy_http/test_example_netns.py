@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import time
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
@@ -28,23 +28,22 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(120)]
 
 NODES = ("server1", "server2", "server3")
-PATIENCE_SECONDS = 40.0
 
 
 def _ask(client: Host) -> str:
     """Ask at the virtual IP until there is an answer, and return what it says of the backend's TLS."""
-    end = time.monotonic() + PATIENCE_SECONDS
-    said = "nothing"
-    while time.monotonic() < end:
-        with suppress(OSError, HTTPException), client.entered():
+
+    def ask_once() -> str:
+        with client.entered():
             connection = HTTPConnection("10.77.0.75", 6443, timeout=2)
             connection.request("GET", "/")
             answer = connection.getresponse()
             said = f"{answer.status} {answer.read().decode()}"
-            if answer.status == 200:
-                return said
-        time.sleep(0.05)  # noqa: TID251 -- no loop runs here
-    raise AssertionError(said)
+        if answer.status != 200:
+            raise HTTPException(said)
+        return said
+
+    return wait_until(ask_once, ignoring=(OSError, HTTPException))
 
 
 def _holders(states: dict[str, Path]) -> list[str]:

@@ -196,12 +196,6 @@ def listener(protocol: str, version: int | None, *backends: Backend, **more: Any
 def ignore(health: ListenerHealth) -> None: ...
 
 
-async def until(see: Callable[[], object], wanted: object) -> None:
-    with anyio.fail_after(20):
-        while see() != wanted:
-            await anyio.sleep(0.02)
-
-
 def say_soon(client: socket.socket) -> str:
     """Ask once, and wait for a moment only: a datagram may be lost while its connection is ended."""
     client.settimeout(0.2)

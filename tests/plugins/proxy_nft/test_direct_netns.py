@@ -11,20 +11,8 @@ import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import (
-    PORT,
-    VIPS,
-    ask,
-    ignore,
-    listener,
-    play,
-    run,
-    say,
-    say_soon,
-    scene,
-    until,
-    who,
-)
+from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, ignore, listener, play, run, say, say_soon, scene, who
+from tests.waiting import until
 
 from kubevip import BackendCheck, Duration, Handover
 from kubevip._plugins.machine import read_machine
@@ -67,9 +55,7 @@ async def until_used(at, protocol, version, *names):
         except OSError:
             return ()
 
-    with anyio.fail_after(60):
-        while await run_sync(find_used) != {*names}:
-            await anyio.sleep(0.05)
+    await until(lambda: run_sync(find_used), {*names})
 
 
 def connect_many(at, protocol, version, count=20):

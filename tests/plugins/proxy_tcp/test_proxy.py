@@ -12,12 +12,13 @@ import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.waiting import until
 
 from kubevip import Backend, Tenure
 from kubevip.abc import Proxy
 from kubevip.errors import ProxyError
 
-from .whole_proxy import Reports, _backend, _connect, _is_reset, _is_served, _listener, _next_of, _open, _pair, until
+from .whole_proxy import Reports, _backend, _connect, _is_reset, _is_served, _listener, _next_of, _open, _pair
 from .whole_proxy import proxy as proxy
 from .whole_proxy import server as server
 

@@ -16,6 +16,7 @@ import pytest
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.waiting import until
 
 from kubevip import Duration
 from kubevip.abc import Proxy
@@ -35,7 +36,6 @@ from .whole_proxy import (
     _pair,
     _pids,
     _resident_kilobytes,
-    until,
 )
 from .whole_proxy import proxy as proxy
 from .whole_proxy import server as server

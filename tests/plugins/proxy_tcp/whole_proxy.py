@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from anyio import current_time, fail_after, sleep
+from anyio import current_time
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
+from tests.waiting import until
 
 from kubevip import Backend, Host, Listener, ListenerHealth, Tenure
 from kubevip.abc import Proxy
@@ -37,12 +38,6 @@ class Reports:
     async def until(self, test: Callable[[ListenerHealth], bool]) -> ListenerHealth:
         await until(lambda: bool(self.all) and test(self.last))
         return self.last
-
-
-async def until(test: Callable[[], bool]) -> None:
-    with fail_after(PATIENCE_SECONDS):
-        while not test():
-            await sleep(0.005)
 
 
 @asynccontextmanager

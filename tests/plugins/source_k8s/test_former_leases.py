@@ -13,10 +13,11 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
+from anyio import CancelScope, create_task_group, current_time, sleep
 from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.source_k8s.following import Following, following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.waiting import until
 
 from kubevip import Candidacy, Host, Latest, Leading, Placement, Snapshot
 from kubevip._contract.snapshot import ServiceStatus
@@ -85,12 +86,6 @@ class OldPod:
         self._scope.cancel()
 
 
-async def until(test: Any, seconds: float = 60.0) -> None:
-    with fail_after(seconds):
-        while not test():
-            await sleep(0.05)
-
-
 @asynccontextmanager
 async def new_pod(cluster: FakeCluster, name: str = "n1", **more: Any) -> AsyncGenerator[Following]:
     """Run the source on a node that takes part in the election."""
@@ -117,14 +112,14 @@ async def test_rolling_update_never_has_two_holders(cluster: FakeCluster, tmp_pa
     async with create_task_group() as tg, AsyncExitStack() as stack:
         for pod in old:
             tg.start_soon(pod.run)
-        await until(lambda: any(it.holds for it in old))
+        await until(lambda: any(it.holds for it in old), seconds=60)
         tg.start_soon(look)
         for pod in old:
             pod.stop()
             await sleep(3)
             new.append(await stack.enter_async_context(new_pod(cluster, pod.host.node_name)))
             await sleep(10)
-        await until(lambda: all(SHARED in held(it) for it in new), 5)
+        await until(lambda: all(SHARED in held(it) for it in new), seconds=5)
         tg.cancel_scope.cancel()
     assert both == []
     assert cluster.get(LEASES, "kube-system", "plndr-svcs-lock")["spec"]["holderIdentity"] == RAFT_HOLDER
@@ -137,13 +132,13 @@ async def test_node_leaves_the_lease_to_others_until_it_takes_part(cluster: Fake
         assert held(node) == []
         assert cluster.list(LEASES) == ()
         node.status.set(TAKES_PART)
-        await until(lambda: SHARED in held(node), 5)
+        await until(lambda: SHARED in held(node), seconds=5)
 
 
 async def test_old_pod_never_holds_again(cluster: FakeCluster, tmp_path: Path) -> None:
     """An old Pod that lost its node comes back a day later."""
     async with new_pod(cluster) as node, create_task_group() as tg:
-        await until(lambda: SHARED in held(node))
+        await until(lambda: SHARED in held(node), seconds=60)
         await sleep(24 * 3600)
         old = OldPod(cluster, tmp_path, "n9")
         tg.start_soon(old.run)
@@ -159,7 +154,7 @@ async def test_node_waits_until_a_dead_holder_has_lost_its_lease(cluster: FakeCl
         await sleep(8)
         assert held(node) == [LOCAL]
         assert "kube-system/plndr-svcs-lock is held by n3" in node.source.status()["problems"][0]
-        await until(lambda: SHARED in held(node), 2)
+        await until(lambda: SHARED in held(node), seconds=2)
         assert node.source.status()["problems"] == []
 
 
@@ -172,7 +167,7 @@ async def test_node_gives_kube_vip_time_to_remove_addresses(cluster: FakeCluster
         cluster.put(LEASES, {"metadata": metadata, "spec": {"holderIdentity": "", "leaseDurationSeconds": 1}})
         await sleep(1.5)
         assert held(node) == ([] if waits else [SHARED, LOCAL])
-        await until(lambda: held(node) == [SHARED, LOCAL], 1)
+        await until(lambda: held(node) == [SHARED, LOCAL], seconds=1)
 
 
 async def test_node_says_so_when_it_may_not_read_the_lease(cluster: FakeCluster) -> None:
@@ -188,20 +183,20 @@ async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeClus
     old = OldPod(cluster, tmp_path, "n2", group=LOCAL)
     async with create_task_group() as tg:
         tg.start_soon(old.run)
-        await until(lambda: old.holds)
+        await until(lambda: old.holds, seconds=60)
         async with new_pod(cluster, former_local_leases=True) as node:
-            await until(lambda: held(node) == [SHARED])
+            await until(lambda: held(node) == [SHARED], seconds=60)
             await sleep(30)
             assert (held(node), old.holds) == ([SHARED], True)
             old.stop()
-            await until(lambda: held(node) == [SHARED, LOCAL], 1)
+            await until(lambda: held(node) == [SHARED, LOCAL], seconds=1)
         tg.cancel_scope.cancel()
 
 
 async def test_deleted_lease_is_taken_again_at_once(cluster: FakeCluster) -> None:
     """An administrator deletes the Lease while the nodes hold its addresses."""
     async with new_pod(cluster) as node:
-        await until(lambda: SHARED in held(node))
+        await until(lambda: SHARED in held(node), seconds=60)
         cluster.delete(LEASES, "kube-system", "plndr-svcs-lock")
         await sleep(0.1)
         assert SHARED in held(node)
@@ -214,7 +209,7 @@ async def test_elector_gets_the_lease_after_the_last_node(cluster, tmp_path, gro
     async with create_task_group() as tg:
         async with new_pod(cluster, former_local_leases=True) as last:
             async with new_pod(cluster, "n2", former_local_leases=True):
-                await until(lambda: held(last) == [SHARED, LOCAL])
+                await until(lambda: held(last) == [SHARED, LOCAL], seconds=60)
                 await sleep(10)
                 old = OldPod(cluster, tmp_path, "n9", group)
                 tg.start_soon(old.run)
@@ -224,7 +219,7 @@ async def test_elector_gets_the_lease_after_the_last_node(cluster, tmp_path, gro
                 await sleep(3700)
             await sleep(600)
             assert (old.holds, held(last)) == (False, [SHARED, LOCAL])
-        await until(lambda: old.holds, 20)
+        await until(lambda: old.holds, seconds=20)
         tg.cancel_scope.cancel()
 
 
@@ -286,7 +281,7 @@ async def test_node_of_metallb_waits_for_pods_of_kubevip(cluster):
         await renew(cluster, "n3_1-0123456789", 30)
         assert SHARED not in held(node)
         put_lease(cluster, "", 1)
-        await until(lambda: SHARED in held(node), 3)
+        await until(lambda: SHARED in held(node), seconds=3)
 
 
 async def test_node_of_metallb_frees_an_earlier_releases_lease(cluster, tmp_path):
@@ -312,7 +307,7 @@ async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Foll
 
 async def test_node_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
     async with remembering(cluster, tmp_path) as node:
-        await until(lambda: SHARED in held(node))
+        await until(lambda: SHARED in held(node), seconds=60)
         await sleep(SAVE_SECONDS + 1)
         file, end = tmp_path / "cluster.jsonl", time.monotonic() + 20
         while not (file.exists() and RAFT_HOLDER in file.read_text()):

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-import time
 from base64 import b64decode
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 from anyio import create_task_group, sleep
+from tests.waiting import until_thread_is_done
 
 from kubevip import Health, Level
 from kubevip_k8s import MERGE_PATCH, NODES
@@ -56,19 +56,12 @@ class Node:
         return (self.folder / "group.key").read_text()
 
 
-async def until(test: Callable[[], Any]) -> None:
-    """Wait for the work of a thread, while virtual time passes."""
-    while not test():
-        await sleep(0.1)
-        time.sleep(0.001)  # noqa: TID251, ASYNC251 -- a file is written
-
-
 @asynccontextmanager
 async def running(*nodes: Node) -> AsyncGenerator[None]:
     async with create_task_group() as tg:
         for node in nodes:
             tg.start_soon(node.agent.run, node.reports.append)
-        await until(lambda: all(node.reports for node in nodes))
+        await until_thread_is_done(lambda: all(node.reports for node in nodes))
         yield
         tg.cancel_scope.cancel()
 
@@ -84,7 +77,7 @@ async def test_one_node_fills_the_empty_secret_of_the_manifest(tmp_path: Path) -
         assert len({node.key for node in nodes}) == 1
         assert sum(node.file["first"] for node in nodes) == 1
         cluster.delete(SECRETS, "kube-system", "kubevip-services")
-        await until(lambda: "is missing; apply the manifest again" in nodes[0].reports[-1].reason)
+        await until_thread_is_done(lambda: "is missing; apply the manifest again" in nodes[0].reports[-1].reason)
 
 
 async def test_one_of_several_nodes_founds_the_group(tmp_path: Path) -> None:
@@ -119,7 +112,7 @@ async def test_nodes_share_a_new_key_when_the_secret_is_gone(tmp_path: Path) -> 
     async with running(*nodes):
         before = nodes[0].key
         cluster.delete(SECRETS, "kube-system", "kubevip-services")
-        await until(lambda: before != nodes[0].key == nodes[1].key)
+        await until_thread_is_done(lambda: before != nodes[0].key == nodes[1].key)
         assert sorted(node.file["first"] for node in nodes) == [False, True]
 
 
@@ -148,7 +141,7 @@ async def test_key_comes_back_when_a_tool_replaces_the_secret(tmp_path, is_newco
     old, new = (Node(cluster, tmp_path, name) for name in ("n1", "n2"))
     async with running(new if is_newcomer_first else old), running(old if is_newcomer_first else new):
         assert (old.key, old.file["first"], stored_key(cluster)) == (key, True, key)
-        await until(lambda: new.key == key)
+        await until_thread_is_done(lambda: new.key == key)
 
 
 async def test_key_of_an_earlier_release_is_marked_and_kept(tmp_path):
@@ -159,7 +152,7 @@ async def test_key_of_an_earlier_release_is_marked_and_kept(tmp_path):
     async with running(Node(cluster, tmp_path, "n1")):
         assert cluster.get(SECRETS, "kube-system", "kubevip-services")["metadata"]["annotations"]
         await cluster.api().request("PUT", SECRET, body=EMPTY, timeout_seconds=1)
-        await until(lambda: stored_key(cluster))
+        await until_thread_is_done(lambda: stored_key(cluster))
     assert stored_key(cluster) == key
 
 
@@ -182,7 +175,7 @@ async def test_node_learns_of_others_that_come_later(tmp_path: Path) -> None:
     async with running(node):
         assert node.file["join"] == []
         cluster.put(NODES, cluster_of("n2").get(NODES, "", "n2"))
-        await until(lambda: node.file["join"] == ["192.168.0.71"])
+        await until_thread_is_done(lambda: node.file["join"] == ["192.168.0.71"])
 
 
 @pytest.mark.parametrize(
@@ -212,11 +205,11 @@ async def test_file_calls_a_node_deleted_until_it_is_back(tmp_path, name):
     async with running(node):
         assert node.file["deleted"] == []
         cluster.delete(NODES, "", name)
-        await until(lambda: node.file["deleted"])
+        await until_thread_is_done(lambda: node.file["deleted"])
     async with running(Node(cluster, tmp_path, "n1")):
         assert (node.file["deleted"], node.file["address"]) == ([name], ADDRESSES["n1"])
         cluster.put(NODES, cluster_of(name).get(NODES, "", name))
-        await until(lambda: not node.file["deleted"])
+        await until_thread_is_done(lambda: not node.file["deleted"])
 
 
 async def test_agent_lists_nodes_when_it_may_not_watch(tmp_path):
@@ -226,5 +219,5 @@ async def test_agent_lists_nodes_when_it_may_not_watch(tmp_path):
     async with running(node):
         await sleep(1)
         cluster.delete(NODES, "", "n2")
-        await until(lambda: node.file["deleted"] == ["n2"])
+        await until_thread_is_done(lambda: node.file["deleted"] == ["n2"])
         assert node.reports[-1] == Health()

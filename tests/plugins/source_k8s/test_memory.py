@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -13,6 +12,7 @@ from anyio import create_task_group, sleep
 from tests.plugins.cloud_provider.metallb import NAMESPACE, make, pool, put
 from tests.plugins.source_k8s.following import Following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.waiting import until_thread_is_done
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from kubevip_k8s.options import PoolPlaces
@@ -23,7 +23,7 @@ from kubevip_source_k8s._config import Balance, EndpointsFrom, K8sSourceConfig
 from kubevip_source_k8s._objects.copies import read_copies
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import AsyncGenerator
 
 pytestmark = pytest.mark.anyio
 
@@ -56,23 +56,14 @@ async def following(cluster: FakeCluster, folder: Path, **config: Any) -> AsyncG
         tg.cancel_scope.cancel()
 
 
-async def until(test: Callable[[], Any]) -> None:
-    """Wait for the work of a thread, while virtual time passes."""
-    end = time.monotonic() + 20
-    while not test():
-        assert time.monotonic() < end
-        await sleep(0.1)
-        time.sleep(0.001)  # noqa: TID251, ASYNC251
-
-
 async def until_addresses(source: Following, *addresses: str) -> None:
-    await until(lambda: source.published.value and source.addresses == list(addresses))
+    await until_thread_is_done(lambda: source.published.value and source.addresses == list(addresses))
 
 
 async def remembered(folder: Path) -> None:
     """Wait until the newest state is in the file."""
     await sleep(SAVE_SECONDS + 1)
-    await until((folder / "cluster.jsonl").exists)
+    await until_thread_is_done((folder / "cluster.jsonl").exists)
 
 
 @pytest.mark.parametrize("fault", [Drop(), Stall(), Fail(status=401), Fail(status=403), Fail(status=429)])
@@ -100,19 +91,19 @@ async def test_memory_keeps_a_copy_that_is_not_listed_yet(cluster: FakeCluster, 
     async with create_task_group() as tg:
         tg.start_soon(memory.keep, [remembering_reflector(api, ENDPOINT_SLICES, dict, Random(1), memory)])
         memory.touch()
-        await until(file.exists)
+        await until_thread_is_done(file.exists)
         tg.cancel_scope.cancel()
     assert "10.0.0.1" in file.read_text()
 
 
 async def test_node_remembers_where_a_service_leads(cluster: FakeCluster, tmp_path: Path) -> None:
     async with following(cluster, tmp_path, balance=Balance.KUBEVIP) as before:
-        await until(lambda: before.published.value and len(before.balancers) == 2)
+        await until_thread_is_done(lambda: before.published.value and len(before.balancers) == 2)
         await remembered(tmp_path)
         known = before.balancers
     cluster.fail(Drop(), **AWAY)
     async with following(cluster, tmp_path, balance=Balance.KUBEVIP) as after:
-        await until(lambda: after.published.value and after.balancers == known)
+        await until_thread_is_done(lambda: after.published.value and after.balancers == known)
 
 
 async def test_damaged_memory_is_as_good_as_none(cluster: FakeCluster, tmp_path: Path) -> None:
@@ -135,7 +126,7 @@ async def test_node_starts_with_the_pools_that_it_knew(cluster, tmp_path):
     async with following(cluster, tmp_path, pools=pools) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
         await remembered(tmp_path)
-        await until(lambda: "eth1" in (tmp_path / "cluster.jsonl").read_text())
+        await until_thread_is_done(lambda: "eth1" in (tmp_path / "cluster.jsonl").read_text())
         before = source.now
     cluster.heal()
     cluster.fail(Fail(status=503), **AWAY)
@@ -150,7 +141,9 @@ async def test_restart_remembers_endpoints_in_the_place_of_slices(cluster: FakeC
     cluster.fail(Fail(status=403), when=lambda it: "endpointslices" in it.path)
     async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
-        await until(lambda: (file := tmp_path / "cluster.jsonl").exists() and "10.0.0.1" in file.read_text())
+        await until_thread_is_done(
+            lambda: (file := tmp_path / "cluster.jsonl").exists() and "10.0.0.1" in file.read_text()
+        )
     cluster.heal()
     cluster.fail(Drop(), **AWAY)
     async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:

@@ -14,6 +14,7 @@ from typing import Any
 import anyio
 import pytest
 from attrs import evolve
+from tests.waiting import until
 
 from kubevip import Health, Interface, Level, Machine
 from kubevip._plugins.machine import read_machine
@@ -49,12 +50,6 @@ def hold(*addresses: str) -> None:
     """Put addresses up as kubevip does: without a subnet, and with a lifetime."""
     for address in addresses:
         run("ip", "address", "add", address, "dev", "lo", "valid_lft", "100", "preferred_lft", "0")
-
-
-async def until(see: Callable[[], object], wanted: object) -> None:
-    with anyio.fail_after(20):
-        while see() != wanted:
-            await anyio.sleep(0.01)
 
 
 def put(cluster: FakeCluster, name: str, **data: str) -> None:

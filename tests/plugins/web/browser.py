@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from base64 import b64decode
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
@@ -14,6 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
+from tests.waiting import wait_until
 from websockets.sync.client import ClientConnection, connect
 
 PROGRAM = shutil.which("chromium")
@@ -82,13 +82,7 @@ class Browser:
 
     def wait_until(self, script: str) -> None:
         """Return when an expression is true; it may fail while another page comes."""
-        end = time.monotonic() + SECONDS
-        while time.monotonic() < end:
-            with suppress(AssertionError):
-                if self.run(script):
-                    return
-            time.sleep(0.05)  # noqa: TID251 -- another process's time
-        raise AssertionError(f"never true: {script}")
+        wait_until(lambda: self.run(script), explain=lambda: script, ignoring=AssertionError)
 
     def size(self, width: int, height: int) -> None:
         """Show the page as on a screen of this size."""
@@ -119,10 +113,8 @@ def open_browser(folder: Path) -> Generator[Browser]:
 
 def _tab(folder: Path) -> str:
     """Return the address of the first tab, which Chromium reports when it is ready."""
-    end, file = time.monotonic() + SECONDS, folder / "DevToolsActivePort"
-    while not file.exists() or not file.read_text().strip():
-        assert time.monotonic() < end, "Chromium does not start"
-        time.sleep(0.05)  # noqa: TID251 -- as above
+    file = folder / "DevToolsActivePort"
+    wait_until(lambda: file.read_text().strip(), explain=lambda: "Chromium starts", ignoring=FileNotFoundError)
     port = int(file.read_text().splitlines()[0])
     with closing(HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:
         connection.request("GET", "/json/list")
