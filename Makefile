@@ -1,5 +1,5 @@
 # make demo    three machines on this one, an address that survives: about a minute
-# make test    the whole test suite
+# make test    the quick tests: about three minutes
 # make help    the rest
 
 PYTHON ?=
@@ -8,9 +8,13 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
+PYTEST := $(BIN)/python -m pytest
+IN_PARALLEL := --numprocesses auto --dist worksteal --quiet
+# The stages after `make test`. tests/stages.py says which tests each of them runs.
+STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels deb image release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb image release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -25,8 +29,14 @@ demo:            ## Three machines in network namespaces, their leader killed, f
 	@tools/setup run
 	@$(BIN)/kubevip lab demo $(ARGS)
 
-test: setup      ## Run the test suite, side by side; ARGS="-k name" for a part of it, one after another
-	@$(BIN)/python -m pytest $(or $(ARGS),--numprocesses auto --quiet)
+test: setup      ## Run the quick tests; ARGS="-k name" runs the tests of any stage that match, one after another
+	@$(PYTEST) $(or $(ARGS),--stage quick $(IN_PARALLEL))
+
+test-all:        ## Run make test, then test-computing, test-packaging, test-realtime and test-timed
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test $(STAGES)
+
+$(STAGES): test-%: setup
+	$(PYTEST) --stage $* $(IN_PARALLEL) $(ARGS)
 
 apiserver:       ## Make the Kubernetes programs that tests use, outside this checkout; needs Go, minutes the first time
 	@tools/apiserver
@@ -41,7 +51,7 @@ RELEASED := 9db9d400
 
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
-	@$(BIN)/python -m pytest --timeout 5400 --verbose --capture no $(ARGS) \
+	@$(PYTEST) --timeout 5400 --verbose --capture no $(ARGS) \
 		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager removal))
 
 chart: setup     ## Write the Helm chart and the plain manifests into dist/
@@ -49,7 +59,7 @@ chart: setup     ## Write the Helm chart and the plain manifests into dist/
 
 test-machines: setup ## As root: the commands of bare-metal.md on a virtual machine, beside real firewalls; see tools/machines
 	@tools/machines/machines prepare
-	@$(BIN)/python -m pytest --timeout 1800 --verbose --exitfirst $(ARGS) \
+	@$(PYTEST) --timeout 1800 --verbose --exitfirst $(ARGS) \
 		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),package role bare_metal))
 
 lint: setup      ## Run linters and type checkers

@@ -10,23 +10,25 @@ neither in the environment nor on PATH, and those marked `etcd` without an etcd.
 
 With KUBEVIP_TEST_PROGRAMS=require any skipped test fails, unless its reason is one of `EXCUSES`.
 
-How `make test` runs them side by side: `side_by_side.py`.
+Each process that runs tests enters a network namespace of its own, so no other worker or program takes its ports.
+Which tests `make test` runs, and which the later stages: `stages.py`.
 """
 
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import gc
 import os
 import re
+import socket
+import struct
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio.testing  # noqa: TID251 -- its clock is what virtual time on trio is made of
-from hypothesis import settings
-from tests import side_by_side
 from tests.apiserver import servers
 from tests.integration import kube_proxy
 from tests.plugins.election_etcd import servers as etcd
@@ -36,9 +38,7 @@ from kubevip.testing import VirtualTimeLoop
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-# Time decides no test: a busy machine is not a bug.
-settings.register_profile("kubevip", deadline=None)
-settings.load_profile("kubevip")
+pytest_plugins = ["tests.stages"]
 
 # Hundreds of short processes would each compile all that they import.
 sys.dont_write_bytecode = False
@@ -47,6 +47,8 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 collect_ignore = ["cluster", "machines"]  # `make test-cluster` and `make test-machines` name their files
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+SIOCSIFFLAGS = 0x8914
+IFF_UP = 1
 
 refusals = pytest.StashKey[dict[str, str]]()
 skipped = pytest.StashKey[dict[str, int]]()
@@ -105,7 +107,6 @@ def _why_no_network_namespace() -> str:
 
 def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("KUBECONFIG", None)  # no test asks the cluster of whoever runs it
-    side_by_side.compile_once(config)
     config.stash[refusals] = {
         "netns": _why_no_network_namespace(),
         "apiserver": servers.missing(),
@@ -131,6 +132,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for marker, reason in config.stash[refusals].items():
         marked = [item for item in items if item.get_closest_marker(marker)]
@@ -140,7 +142,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                 item.add_marker(pytest.mark.skip(reason=reason))
     if hasattr(config, "workeroutput"):
         config.workeroutput["skipped"] = config.stash[skipped]
-        items[:] = side_by_side.in_order(items)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Enter a network namespace that has only a loopback interface, unless a test needs the package index."""
+    if session.config.stash[refusals]["netns"] or any(item.get_closest_marker("packaging") for item in session.items):
+        return
+    if reason := _unshare(CLONE_NEWNET):
+        raise pytest.UsageError(f"a network namespace is refused: {reason}")
+    with socket.socket() as any_socket:
+        fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -159,21 +170,6 @@ def _refuse_skip(report: Any) -> Any:
         if not re.search("|".join(EXCUSES), reason):
             report.outcome, report.longrepr = "failed", f"this test has to run here. {reason}"
     return report
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    side_by_side.give_way(item)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    return side_by_side.worker_count()
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> side_by_side.FromBothEnds:
-    return side_by_side.FromBothEnds(config, log)
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -171,6 +171,7 @@ def has_ended(sock):
         return True
 
 
+@pytest.mark.process
 @every_proxy
 def test_backup_serves_only_while_no_other_is_up(provider, tmp_path):
     """The check has a Host and an expected text."""
@@ -189,6 +190,7 @@ def test_backup_serves_only_while_no_other_is_up(provider, tmp_path):
     play(provider, tmp_path, act)
 
 
+@pytest.mark.process
 @every_proxy
 def test_check_sends_and_expects_on_another_port(provider, tmp_path):
     async def act(rig):
@@ -204,6 +206,7 @@ def test_check_sends_and_expects_on_another_port(provider, tmp_path):
     play(provider, tmp_path, act)
 
 
+@pytest.mark.process
 @every_proxy
 def test_all_addresses_of_a_name_are_backends(provider, tmp_path, monkeypatch):
     async def act(rig):
@@ -251,6 +254,7 @@ def test_connections_end_only_when_a_key_says_so(provider, tmp_path):
     play(provider, tmp_path, act, is_admin=provider is ENVOY)
 
 
+@pytest.mark.process
 @every_http_proxy
 def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
     async def act(rig):
@@ -272,6 +276,7 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
     play(provider, tmp_path, act)
 
 
+@pytest.mark.process
 @every_http_proxy
 def test_no_client_changes_what_others_get(provider, tmp_path):
     """Neither by requests that the backend drops, nor by signing in, nor by more than 1,024 open streams."""
@@ -298,6 +303,7 @@ def test_no_client_changes_what_others_get(provider, tmp_path):
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
+@pytest.mark.process
 @every_http_proxy
 def test_backup_steps_in_before_a_check_has_noticed(provider, tmp_path):
     async def act(rig):
@@ -311,6 +317,7 @@ def test_backup_steps_in_before_a_check_has_noticed(provider, tmp_path):
     play(provider, tmp_path, act)
 
 
+@pytest.mark.process
 @every_http_proxy
 def test_check_meets_a_backend_as_requests_do(provider, tmp_path):
     """The backend has TLS 1.3 alone, and wants its server name and a client certificate."""
@@ -334,6 +341,7 @@ def test_check_meets_a_backend_as_requests_do(provider, tmp_path):
     play(provider, tmp_path, act)
 
 
+@pytest.mark.process
 @every_http_proxy
 def test_responses_are_counted_for_each_backend(provider, tmp_path):
     async def act(rig):

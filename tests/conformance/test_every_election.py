@@ -135,12 +135,14 @@ RIGS = [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, VRRP_RIG]
 NAMES = [it.name for it in (*RIGS, ETCD_RIG)]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("rig", [*RIGS, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
 async def test_election_keeps_its_duties_when_it_wins(rig: Rig, tmp_path: Path) -> None:
     (make,) = rig.open(tmp_path, 1)
     await check_election(make)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("rig", [RAFT_RIG, LEASE_RIG, VRRP_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
 async def test_competing_nodes_hand_over_one_at_a_time(rig: Rig, tmp_path: Path) -> None:
     await check_handover(rig.open(tmp_path, 3))

@@ -18,6 +18,7 @@ def test_there_are_plugins_to_check() -> None:
     assert expected <= {*MODULES}
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("module", MODULES)
 def test_plugin_keeps_the_rules(module: str) -> None:
     assert check_plugin(import_module(module)).names

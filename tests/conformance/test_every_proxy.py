@@ -75,5 +75,6 @@ def test_kernel_keeps_the_duties_of_a_proxy(tmp_path: Path) -> None:
     sandbox.call(body)
 
 
+@pytest.mark.process
 async def test_proxy_keeps_its_duties(rig: Rig, tmp_path: Path) -> None:
     await check_proxy(lambda: rig.open(tmp_path), protocol=rig.protocol, obey_within_seconds=10.0)

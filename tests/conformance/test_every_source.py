@@ -96,6 +96,7 @@ def rig(request: pytest.FixtureRequest) -> Rig:
     return found
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_source_keeps_its_duties(rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_source, "POLL_SECONDS", 0.1)  # files are watched in real time, of which this needs less

@@ -524,10 +524,12 @@ def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Written:
     return Written(tmp_path)
 
 
+@pytest.mark.process
 def test_check_accepts_a_good_entry_module(written: Written) -> None:
     assert check_plugin(written.module("thing_good", PROTOCOLS)).names == (("proxy", "thing"),)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("name", "text", "message"),
     [

@@ -17,7 +17,7 @@ from kubevip.errors import ProxyError
 from kubevip.testing import check_proxy
 from kubevip.testing._checks.exchange import GONE
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 IP_FREEBIND = 15
 

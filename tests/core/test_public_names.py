@@ -18,6 +18,7 @@ def test_package_finds_the_names_that_type_checkers_see() -> None:
     assert {alias.asname: node.module for node in for_checkers.body for alias in node.names} == kubevip._HOMES
 
 
+@pytest.mark.process
 def test_package_has_its_modules_as_attributes() -> None:
     """Programs write `import kubevip` and then `kubevip.errors.ConfigError`."""
     script = "import kubevip; kubevip.errors.ConfigError, kubevip.abc.Election, kubevip.hookspecs.hookspec"
@@ -29,6 +30,7 @@ def test_package_refuses_a_name_that_it_lacks() -> None:
         kubevip.Elecion  # noqa: B018
 
 
+@pytest.mark.process
 def test_version_command_loads_no_attrs_classes_of_the_core() -> None:
     script = "import sys; from kubevip_keeper.__main__ import main; main(); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", script, "version"], capture_output=True, text=True, timeout=60)

@@ -28,7 +28,6 @@ MARKS = [
     pytest.mark.netns,
     pytest.mark.slow,
     pytest.mark.timeout(1200),
-    pytest.mark.skipif(os.environ.get("KUBEVIP_TEST_POOLS") != "all", reason="set KUBEVIP_TEST_POOLS=all"),
 ]
 BOTH = ("n1", "n2")
 PREFER, REQUIRE = {"ipFamilyPolicy": "PreferDualStack"}, {"ipFamilyPolicy": "RequireDualStack"}

@@ -218,6 +218,7 @@ def database(*commands):
         yield
 
 
+@pytest.mark.process
 def test_check_of_redis_passes_on_the_primary_alone():
     port = free_port()
     with database(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]):

@@ -12,7 +12,6 @@ import yaml
 from tests.integration import looking
 from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
-from tests.integration.test_metallb import thorough
 
 from kubevip.control import Client
 from kubevip_k8s import SERVICES
@@ -109,7 +108,6 @@ def test_address_of_a_file_outlives_holder_and_server(tmp_path):
     }
 
 
-@thorough
 def test_service_gets_a_lease_and_gives_it_back(tmp_path):
     """With the manifest's rights. The Service is deleted while nobody holds its address: it has no Pod."""
 

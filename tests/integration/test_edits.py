@@ -115,6 +115,7 @@ def test_each_key_has_an_edit():
 UNREAD = ("log", "pid", "pki", "key", "absent", "more", "envoy", "kubeconfig")
 
 
+@pytest.mark.process
 def test_node_refuses_each_file_that_is_missing(tmp_path):
     """Each edit that names a certificate, a key, authorities, a password or a token is made with a typo."""
     files, registry = make_files(tmp_path, Authority(tmp_path)), PluginRegistry.load(None)

@@ -4,7 +4,6 @@ Three nodes stand behind BIRD. Each election has a group, an address and a load 
 fault tries all elections at once. A node's backend is on its own loopback, and answers with the node's name.
 """
 
-import fcntl
 import os
 import socket
 import subprocess
@@ -16,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 from tests.integration.test_kubernetes import Kubectl
 from tests.plugins.announce_bgp.network import Node, ip, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router, thorough
+from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.election_etcd import servers
 
 from kubevip.status import ProblemKind
@@ -24,7 +23,7 @@ from kubevip_k8s import NAMESPACES
 from kubevip_lab._network.daemon import find_program
 from kubevip_lab._subjects.api_server import ADDRESS, open_api_server
 
-pytestmark = pytest.mark.timeout(900)  # with the wait for a turn
+pytestmark = pytest.mark.timeout(400)
 
 NODES = ("n1", "n2", "n3")
 VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 11)}
@@ -329,27 +328,11 @@ def test_table_has_a_row_for_every_kind_of_problem():
 
 
 @pytest.fixture
-def turn(tmp_path_factory):
-    """Let two sites run at a time: the daemons of more would starve the tests beside them."""
-    folder, number = tmp_path_factory.getbasetemp().parent, 0
-    while True:
-        with (folder / f"site-{(number := 1 - number)}.lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                time.sleep(0.5)  # noqa: TID251
-                continue
-            yield
-            return
-
-
-@pytest.fixture
-def site(tmp_path, turn):
+def site(tmp_path):
     with ExitStack() as stack:
         yield Site(tmp_path, stack)
 
 
-@thorough
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
@@ -373,11 +356,10 @@ def test_group_moves_for_a_fault_of_one_node_not_of_all(site, kind, fault):
         site.wait_for(lambda: not left_behind(), explain=lambda: (left_behind(), site.tenures()))
 
 
-@thorough
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path, turn):
+def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
     with ExitStack() as stack:
         site, single = Site(tmp_path, stack, when_unfit="withdraw"), [it for it in VIPS if it != "anycast"]
         site.wait_until_well()

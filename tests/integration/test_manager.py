@@ -16,7 +16,7 @@ from tests.integration import looking
 from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, get, run_pods, service
 from tests.plugins.announce_bgp.network import kernel_routes, run
-from tests.plugins.announce_bgp.routers import Bird, thorough
+from tests.plugins.announce_bgp.routers import Bird
 
 from kubevip.control import Client
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NODES, SERVICES
@@ -171,7 +171,6 @@ table ip apiserver {{
 """
 
 
-@thorough
 @pytest.mark.skipif(bool(Bird.why_missing()), reason=Bird.why_missing())
 @pytest.mark.parametrize(
     ("mode", "elected", "shared"), [("bgp", ROUTED_API, ROUTED_WEB), ("table", ROUTED_WEB, ROUTED_API)]

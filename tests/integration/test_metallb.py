@@ -1,7 +1,6 @@
 """`kubevip manifest daemonset --services --metallb` arrives in a cluster that MetalLB served."""
 
 import json
-import os
 import sys
 from functools import partial
 
@@ -19,8 +18,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 SHARED, NEW, MANUAL, SILENT, ROUTED = "10.77.0.96", "10.77.0.97", "10.77.0.110", "10.77.0.120", "192.0.2.10"
 BEFORE = {("shop", "web"): SHARED, ("blog", "web"): SHARED, ("shop", "manual"): MANUAL}
-
-thorough = pytest.mark.skipif(os.environ.get("KUBEVIP_TEST_POOLS") != "all", reason="set KUBEVIP_TEST_POOLS=all")
 
 
 def define(kubectl, resource):
@@ -72,7 +69,7 @@ def ask_for(kubectl, name):
     return eventually(lambda: kubectl.ingress(name), f"an address of the pool {name}")[0]["ip"]
 
 
-@pytest.mark.parametrize("is_fake", [True, pytest.param(False, marks=thorough)], ids=["fake", "real"])
+@pytest.mark.parametrize("is_fake", [True, False], ids=["fake", "real"])
 def test_services_keep_their_addresses_and_objects_count(tmp_path, is_fake):
     """One is shared by two namespaces, and one is of a pool without autoAssign. Then a pool is added for BGP."""
 

@@ -32,6 +32,7 @@ def test_clients_servers_and_scripts_see_the_same_as_with_the_peer(tmp_path, pee
     assert len(result["compared"]) > judge.BATCH / 2
 
 
+@pytest.mark.computing
 def test_files_for_haproxy_have_all_that_the_import_accepts(tmp_path):
     """Only files of which nothing is lost count: the others are not compared."""
     haproxy_servers.prepare(tmp_path)
@@ -50,6 +51,7 @@ def test_files_for_haproxy_have_all_that_the_import_accepts(tmp_path):
     assert [it for it in patterns if not re.search(it, text, re.MULTILINE)] == []
 
 
+@pytest.mark.computing
 def test_files_for_keepalived_have_all_that_the_import_asks_for(tmp_path, monkeypatch):
     asked, take, written = set(), Statement.take, set()
     monkeypatch.setattr(Statement, "take", lambda self, *phrases: asked.update(phrases) or take(self, *phrases))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[2]
 BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
-PATIENCE = 600  # seconds; these tests give way to all others
+PATIENCE = 600  # seconds
 
 collect_ignore = ["plugin_of_0_1"]  # it has tests of its own
 

@@ -6,6 +6,8 @@ import json
 import sys
 from xml.etree import ElementTree
 
+import pytest
+
 from .conftest import ROOT, run
 
 
@@ -13,6 +15,7 @@ def row(case, subject, median, ratio=None):
     return {"case": case, "subject": subject, "median": median, "worst": median, "ratio": ratio}
 
 
+@pytest.mark.process
 def test_charts_show_medians_overlaps_and_ratios(tmp_path) -> None:
     benchmarks = {
         "failover": [

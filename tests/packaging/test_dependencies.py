@@ -121,6 +121,7 @@ def test_only_the_client_imports_the_kubernetes_packages() -> None:
     assert users == {"k8s_client"}
 
 
+@pytest.mark.process
 def test_entry_modules_load_nothing_heavy() -> None:
     """In one process; a module that several of them load is told of the first."""
     packages = [package for part in PLUGINS for package in own_packages(part)]

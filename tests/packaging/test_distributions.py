@@ -172,6 +172,7 @@ def test_constraints_pin_indirect_requirements() -> None:
                 waiting.append(requirement)
 
 
+@pytest.mark.process
 def test_packaging_files_name_no_host() -> None:
     files = tracked("*pyproject.toml", "*.txt", "Makefile", "tools", ".ci")
     assert ROOT / "constraints.txt" in files
@@ -188,6 +189,7 @@ def test_packaging_files_name_no_host() -> None:
     assert found == []
 
 
+@pytest.mark.process
 def test_files_name_no_package_registry() -> None:
     registries = ("pypi" + ".org", "pythonhosted" + ".org", "anaconda" + ".org", "npmjs" + ".com")
     found = [
@@ -200,5 +202,6 @@ def test_files_name_no_package_registry() -> None:
     assert found == []
 
 
+@pytest.mark.process
 def test_git_tracks_no_lock_file_of_uv() -> None:
     assert tracked("uv.lock", "*/uv.lock") == []

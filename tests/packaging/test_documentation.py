@@ -160,6 +160,7 @@ def test_every_hook_is_documented() -> None:
     assert hooks - code_words("docs/plugins.md") == set()
 
 
+@pytest.mark.process
 def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     package = tmp_path / "kubevip_agent_heartbeat"
     package.mkdir()
@@ -221,6 +222,7 @@ anyio.run(main)
 WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-server"), reason="there is no redis-server")]
 
 
+@pytest.mark.process
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("page", "module"),

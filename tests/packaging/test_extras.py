@@ -19,7 +19,7 @@ from .conftest import ROOT, install_by_uv, run, third_party
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.netns, pytest.mark.timeout(700)]
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-MARKS = {"etcd": pytest.mark.etcd, "lab": pytest.mark.deadlines}
+MARKS = {"etcd": pytest.mark.etcd, "lab": pytest.mark.timed}
 JOBS = Path(__file__).with_name("extra_jobs.sh")
 
 #: These work only for a virtual IP, so they get `arp`. That brings no library.

@@ -6,9 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from tests.packaging.public_surface import LIST, is_of_the_core
 
 
+@pytest.mark.process
 def test_public_surface_is_as_written_down() -> None:
     """In a process of its own, as tests may have loaded plugins of theirs."""
     command = [sys.executable, "-m", "tests.packaging.public_surface"]

@@ -191,6 +191,7 @@ def test_map_of_the_source_names_every_folder() -> None:
     assert {*rooms, *(it.name for it in (*LIBRARIES, *PLUGINS))} <= listed
 
 
+@pytest.mark.computing
 def test_every_public_name_is_explained_on_the_site() -> None:
     page = "\n\n".join(runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["names_page"]())
     promised = (DOCS.parent / "tests/packaging/public_surface.txt").read_text().splitlines()

@@ -10,6 +10,8 @@ from urllib.parse import unquote, urlsplit
 
 import pytest
 
+pytestmark = pytest.mark.packaging
+
 ROOT = Path(__file__).parents[2]
 
 pytest.importorskip("zensical", reason="zensical is not installed, as it has no wheel for this machine")

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("option", ["--version", "-V"])
 def test_kubevip_prints_its_version_when_asked_by_option(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([option]) == 0
@@ -54,6 +55,7 @@ printf '%s\\n' "${COMPREPLY[@]}"
 """
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("typed", "completed"),
     [
@@ -79,6 +81,7 @@ def test_bash_completes_commands_options_and_values(
     assert (done.stdout.splitlines(), done.stderr) == (completed, "")
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
 def test_other_shells_read_their_completion(shell: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", shell]) == 0
@@ -91,6 +94,7 @@ def test_other_shells_read_their_completion(shell: str, tmp_path: Path, capsys: 
     subprocess.run([shell, "-n", str(file)], capture_output=True, timeout=20, check=True)
 
 
+@pytest.mark.process
 def test_manual_page_has_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", "--man"]) == 0
     page = capsys.readouterr().out

@@ -56,11 +56,13 @@ def fresh_process(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.process
 def test_version_prints_the_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["version"]) == 0
     assert VERSION_LINE.fullmatch(capsys.readouterr().out)
 
 
+@pytest.mark.process
 def test_module_runs_like_the_command() -> None:
     assert VERSION_LINE.fullmatch(fresh_process("-m", "kubevip", "version").stdout)
 
@@ -225,6 +227,7 @@ def test_check_reads_several_files_and_standard_input(
     assert main(["check", good, good]) == 0
 
 
+@pytest.mark.process
 def test_check_prints_any_name_on_an_ascii_terminal(tmp_path: Path) -> None:
     file = tmp_path / "c.yaml"
     file.write_text("loadBalancers: [{name: a, type: Zoë, port: 1, backends: [{address: 10.0.0.1, port: 1}]}]")
@@ -235,6 +238,7 @@ def test_check_prints_any_name_on_an_ascii_terminal(tmp_path: Path) -> None:
     assert "zo\\xeb" in found.stdout
 
 
+@pytest.mark.process
 def test_run_refuses_standard_input_as_its_file() -> None:
     found = fresh_process(
         "-c", "import sys; from kubevip._cli.main import main; sys.exit(main(['run', '--config', '-']))"
@@ -301,6 +305,7 @@ def test_cleanup_names_the_process_that_runs(tmp_path: Path, capsys: pytest.Capt
     assert f"runs (pid {os.getpid()}), so nothing was removed; stop it" in capsys.readouterr().err
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("command", ["check", "plan", "run"])
 def test_command_exits_with_78_when_the_file_is_missing(command: str, tmp_path: Path) -> None:
     path = tmp_path / "none.yaml"
@@ -458,6 +463,7 @@ def test_kubevip_exits_with_the_status_of_an_error(
     assert main(["version"]) == status
 
 
+@pytest.mark.process
 def test_run_exits_with_1_when_its_control_socket_is_taken(
     tmp_path: Path,
 ) -> None:
@@ -477,6 +483,7 @@ def test_run_exits_with_1_when_its_control_socket_is_taken(
     assert "Traceback" not in found.stderr
 
 
+@pytest.mark.process
 def test_daemon_ends_when_its_keeper_is_gone_and_a_task_hangs(tmp_path: Path) -> None:
     (tmp_path / "config.yaml").write_text("apiVersion: kubevip/v1\n")
     code = """
@@ -544,6 +551,7 @@ def test_plugin_adds_an_option_to_run_for_its_variable(
     assert "--colour VALUE" in capsys.readouterr().out
 
 
+@pytest.mark.process
 def test_version_imports_nothing_heavy() -> None:
     code = (
         "import sys; from kubevip._cli.main import main; main(['version'])\n"
@@ -554,6 +562,7 @@ def test_version_imports_nothing_heavy() -> None:
     assert fresh_process("-c", code).stdout.endswith("heavy:\n")
 
 
+@pytest.mark.process
 def test_kubevip_prints_no_traceback_when_its_reader_leaves() -> None:
     command = f"{sys.executable} -m kubevip sample config | head -c 1"
     found = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)

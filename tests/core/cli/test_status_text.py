@@ -405,6 +405,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.computing
 @given(st.data())
 def test_status_shows_the_answer_of_another_version(data: st.DataObject) -> None:
     status = deepcopy(sample())

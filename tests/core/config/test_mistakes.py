@@ -245,6 +245,7 @@ def test_check_accepts_what_can_be_meant(name: str, tmp_path: Path, capsys: pyte
     assert shown[-1].startswith("ok: config.yaml: native, 1 group, 1 virtual IP, ")
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, anyio_backend: object

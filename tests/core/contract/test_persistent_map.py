@@ -31,6 +31,7 @@ def test_map_is_what_a_dict_would_be(steps: list[tuple[int, int | None]]) -> Non
     assert all(key in map_ for key in beside)
 
 
+@pytest.mark.computing
 @given(first=STEPS, second=STEPS)
 def test_map_tells_which_keys_differ_from_an_older_one(
     first: list[tuple[int, int | None]], second: list[tuple[int, int | None]]

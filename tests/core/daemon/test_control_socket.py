@@ -290,6 +290,7 @@ async def test_server_leaves_the_socket_of_its_successor(tmp_path: Path) -> None
     assert path.read_text() == "successor"
 
 
+@pytest.mark.process
 @anyio_test
 @pytest.mark.skipif(os.geteuid() != 0, reason="another user is needed")
 async def test_server_refuses_another_user(tmp_path: Path) -> None:
@@ -363,6 +364,7 @@ def test_parser_refuses_lines_that_exhaust_it(line: bytes) -> None:
         parse_request(line)
 
 
+@pytest.mark.computing
 @given(st.lists(st.binary(max_size=12).filter(lambda line: b"\n" not in line), max_size=8), st.data())
 def test_buffer_yields_the_same_lines_however_cut(lines: list[bytes], data: st.DataObject) -> None:
     stream = b"".join(line + b"\n" for line in lines)

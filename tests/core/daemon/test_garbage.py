@@ -34,6 +34,7 @@ def as_it_was() -> Iterator[None]:
     gc.set_threshold(*thresholds)
 
 
+@pytest.mark.computing
 def test_collector_never_looks_through_all_by_itself() -> None:
     GarbageCollection().collect_all()
     before = gc.get_stats()
@@ -44,6 +45,7 @@ def test_collector_never_looks_through_all_by_itself() -> None:
     assert len(kept) == 50_000
 
 
+@pytest.mark.computing
 def test_collector_finds_young_garbage() -> None:
     garbage = GarbageCollection()
     garbage.collect_all()
@@ -74,6 +76,7 @@ def test_collector_finds_a_survivor_that_dies_later() -> None:
     assert node() is None
 
 
+@pytest.mark.computing
 def test_collector_looks_at_old_objects_when_memory_doubles() -> None:
     memory = Memory()
     garbage = GarbageCollection(memory)
@@ -89,6 +92,7 @@ def test_collector_looks_at_old_objects_when_memory_doubles() -> None:
     assert node() is None
 
 
+@pytest.mark.computing
 def test_collector_measures_from_its_last_full_look() -> None:
     memory = Memory()
     garbage = GarbageCollection(memory)
@@ -110,6 +114,7 @@ def test_resident_memory_is_that_of_this_process() -> None:
     assert len(block) == 30_000_000
 
 
+@pytest.mark.computing
 def test_collector_takes_more_addresses_for_no_leak() -> None:
     memory, items = Memory(), []
     garbage = GarbageCollection(memory, items.__len__)

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.process
+
 TELL = """
 import os, sys
 policy = os.sched_getscheduler(0) & ~os.SCHED_RESET_ON_FORK

@@ -43,6 +43,7 @@ def test_line_is_one_short_line_whatever_a_problem_says() -> None:
     assert (len(line), line.isprintable()) == (MOST_CHARACTERS, True)
 
 
+@pytest.mark.process
 def test_service_manager_hears_of_a_refused_file(tmp_path) -> None:
     config = tmp_path / "config.yaml"
     config.write_text("apiVersion: kubevip/v1\nelections: {single: {}}\n")

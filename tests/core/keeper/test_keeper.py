@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the keeper is Linux only")
 
 
+@pytest.mark.process
 def test_keeper_hands_on_a_graceful_stop(start: Callable[..., Daemon]) -> None:
     daemon = start('will(1, "os:mkdir", os.environ["FACTS"].encode() + b".will")\n' + OBEDIENT)
     daemon.wait_for(1)
@@ -33,6 +34,7 @@ def test_keeper_hands_on_a_graceful_stop(start: Callable[..., Daemon]) -> None:
     assert living(daemon.state_dir) == []
 
 
+@pytest.mark.process
 def test_keeper_replaces_a_control_process_that_hangs(start: Callable[..., Daemon]) -> None:
     hang = 'will(1, "os:mkdir", os.environ["FACTS"].encode() + b".will")\nsay(alive=1)\nsignal.pause()\n'
     daemon = start(f"if incarnation == 1:\n    exec({hang!r})\n" + OBEDIENT)
@@ -48,6 +50,7 @@ def test_watchdog_counts_a_pause_as_one_second() -> None:
     assert [now for now in range(5000, 5020) if watchdog.has_expired(now)] == [5007]
 
 
+@pytest.mark.process
 def test_keeper_stops_gracefully_on_a_signal_to_its_group(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     daemon.wait_for(1)
@@ -56,6 +59,7 @@ def test_keeper_stops_gracefully_on_a_signal_to_its_group(start: Callable[..., D
     assert daemon.facts()[1:] == [[{"stop": True}], ["stopping"]]
 
 
+@pytest.mark.process
 def test_keeper_hands_on_reload_and_dumps(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     daemon.wait_for(1)
@@ -67,6 +71,7 @@ def test_keeper_hands_on_reload_and_dumps(start: Callable[..., Daemon]) -> None:
     assert daemon.ended() == 0
 
 
+@pytest.mark.process
 def test_second_keeper_learns_which_process_has_the_lock(start: Callable[..., Daemon]) -> None:
     first = start(OBEDIENT)
     first.wait_for(1)
@@ -78,6 +83,7 @@ def test_second_keeper_learns_which_process_has_the_lock(start: Callable[..., Da
     assert first.ended() == 0
 
 
+@pytest.mark.process
 def test_control_process_holds_the_lock_of_a_killed_keeper(start: Callable[..., Daemon]) -> None:
     first = start('note("started", os.getpid())\nos.read(read_fd, 1)\nnote("alone")\nwhile True: time.sleep(60)')
     first.wait_for(1)
@@ -89,6 +95,7 @@ def test_control_process_holds_the_lock_of_a_killed_keeper(start: Callable[..., 
     assert f"held by pid {first.facts()[0][1]}:" in second.log()
 
 
+@pytest.mark.process
 def test_control_process_sees_the_end_of_a_killed_keeper(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     daemon.wait_for(1)
@@ -98,6 +105,7 @@ def test_control_process_sees_the_end_of_a_killed_keeper(start: Callable[..., Da
     wait_until(lambda: not living(daemon.state_dir))
 
 
+@pytest.mark.process
 def test_keeper_starts_the_next_incarnation_after_a_kill(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     (_, _, pid) = daemon.wait_for(1)[0]
@@ -111,6 +119,7 @@ def test_keeper_starts_the_next_incarnation_after_a_kill(start: Callable[..., Da
     assert "was ended by signal 9 (Killed)" in daemon.log()
 
 
+@pytest.mark.process
 def test_keeper_waits_for_a_disk_that_takes_nothing(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     (_, _, pid) = daemon.wait_for(1)[0]
@@ -127,6 +136,7 @@ def test_keeper_waits_for_a_disk_that_takes_nothing(start: Callable[..., Daemon]
     assert daemon.ended() == 0
 
 
+@pytest.mark.process
 def test_keeper_that_waits_for_its_disk_obeys_a_stop(start: Callable[..., Daemon]) -> None:
     daemon = start(OBEDIENT)
     (_, _, pid) = daemon.wait_for(1)[0]
@@ -138,6 +148,7 @@ def test_keeper_that_waits_for_its_disk_obeys_a_stop(start: Callable[..., Daemon
     assert daemon.ended() == 0
 
 
+@pytest.mark.process
 def test_incarnation_goes_on_where_the_last_daemon_ended(start: Callable[..., Daemon]) -> None:
     first = start(OBEDIENT)
     first.wait_for(1)
@@ -149,6 +160,7 @@ def test_incarnation_goes_on_where_the_last_daemon_ended(start: Callable[..., Da
     assert second.ended() == 0
 
 
+@pytest.mark.process
 def test_keeper_kills_leftover_processes_before_the_wills(start: Callable[..., Daemon]) -> None:
     daemon = start(
         """
@@ -177,6 +189,7 @@ note("second")
     assert living(daemon.state_dir) == []
 
 
+@pytest.mark.process
 def test_keeper_says_nothing_of_a_process_not_reaped_yet(start: Callable[..., Daemon]) -> None:
     daemon = start(
         """

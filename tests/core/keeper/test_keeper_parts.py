@@ -249,6 +249,7 @@ def test_wills_are_bounded_in_number_and_size() -> None:
         wills.leave(1, "a:b", bytes(TOTAL_LIMIT + 1))
 
 
+@pytest.mark.process
 def test_module_of_a_will_is_imported_when_it_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A death is no time for it."""
     (tmp_path / "_kubevip_left_will.py").write_text("def do(payload): raise OSError('done')\n")
@@ -261,6 +262,7 @@ def test_module_of_a_will_is_imported_when_it_is_left(tmp_path: Path, monkeypatc
     assert "cleaning up after the dead process failed: OSError: done" in logged(lambda log: assert_failed(wills, log))
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("source", ["import _kubevip_nowhere", "raise SystemExit('no')", "1/0", "def"])
 def test_module_that_fails_to_import_harms_nobody_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
@@ -275,6 +277,7 @@ def test_module_that_fails_to_import_harms_nobody_before(
     assert "ModuleNotFoundError: No module named '_kubevip_absent_will'" in text
 
 
+@pytest.mark.process
 def test_unheard_statement_does_not_stop_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "_kubevip_said_will.py").write_text("def fail(payload): 1 / 0\ndef say(payload): pass\n")
     monkeypatch.syspath_prepend(tmp_path)
@@ -381,6 +384,7 @@ sys.exit(keeper.run())
 """
 
 
+@pytest.mark.process
 def test_service_manager_hears_of_each_state(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
@@ -409,6 +413,7 @@ def test_service_manager_hears_of_each_state(tmp_path: Path) -> None:
     assert since.startswith("MONOTONIC_USEC=")
 
 
+@pytest.mark.process
 def test_keeper_kills_a_process_that_does_not_stop(tmp_path: Path) -> None:
     left = tmp_path / "left"
     left.mkdir()
@@ -434,6 +439,7 @@ def test_keeper_kills_a_process_that_does_not_stop(tmp_path: Path) -> None:
     assert not left.exists()
 
 
+@pytest.mark.process
 def test_keeper_finds_children_without_the_kernels_list(monkeypatch: pytest.MonkeyPatch) -> None:
     opened = open
 
@@ -453,6 +459,7 @@ def test_keeper_finds_children_without_the_kernels_list(monkeypatch: pytest.Monk
         child.communicate()
 
 
+@pytest.mark.process
 def test_keeper_imports_nothing_heavy_to_run() -> None:
     code = (
         "import sys, kubevip_keeper.__main__, kubevip_keeper._keeper; from kubevip_keeper._state import lock, place;"

@@ -16,7 +16,7 @@ from tests.waiting import wait_until
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the keeper is Linux only")
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the keeper is Linux only"), pytest.mark.process]
 
 
 def test_keeper_releases_descriptors_after_the_wills(start: Callable[..., Daemon]) -> None:

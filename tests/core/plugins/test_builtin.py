@@ -22,6 +22,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
     return virtual_time
 
 
+@pytest.mark.process
 def test_built_in_plugin_keeps_the_rules_of_plugins() -> None:
     assert check_plugin(builtin).names == (("election", "single"), ("source", "static"))
 

@@ -305,8 +305,9 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.computing
 @given(steps=STEPS)
-@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 async def test_work_is_down_before_the_release_in_any_schedule(steps: list[tuple[str, float]]) -> None:
     words = await _schedule([(what, max(seconds, 0.0) if what == "wait" else seconds) for what, seconds in steps])
     assert words[0] == "stand api"

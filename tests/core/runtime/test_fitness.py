@@ -280,7 +280,7 @@ REPORTS = st.lists(
 
 
 @given(reports=REPORTS)
-@settings(max_examples=80, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=80, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 async def test_fitness_is_the_worst_within_the_rise_time(
     reports: list[tuple[Health, float]],
 ) -> None:
@@ -326,6 +326,7 @@ def with_ports(lost: int, total: int, tenure: Any = None) -> Fitness:
     return fitness
 
 
+@pytest.mark.computing
 async def test_each_further_lost_port_makes_a_node_less_fit() -> None:
     values = [with_ports(lost, 1000).value.value for lost in (0, 1, 2, 3, 4, 10, 100, 999, 1000)]
     assert values == sorted(set(values), reverse=True)

@@ -433,6 +433,7 @@ async def test_edited_address_stays_down_while_its_announcer_is_refused(rig: Rig
         assert rig.store.vips["api"].health.reason == "announcer arp: it is not permitted"
 
 
+@pytest.mark.computing
 async def test_address_that_is_removed_as_its_announcer_fails_leaves_the_node_fit(rig: Rig) -> None:
     """The failure reaches many addresses over several turns of the event loop."""
     rig.election.follows_fitness = True

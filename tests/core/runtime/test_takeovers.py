@@ -345,6 +345,7 @@ class ListeningRig(Rig):
         return sum(word.startswith("listen") - word.startswith("close") for word in self.record.words)
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("groups", [1, 200])
 @pytest.mark.parametrize("pause_seconds", [0.0, 0.2, 5.0])
 async def test_listeners_follow_a_tenure_that_ends_before_their_turn(groups, pause_seconds) -> None:
@@ -360,6 +361,7 @@ async def test_listeners_follow_a_tenure_that_ends_before_their_turn(groups, pau
         assert rig.count_listening() == 0
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("groups", [1, 200])
 async def test_new_listener_ignores_a_short_tenure_that_is_over(groups) -> None:
     rig, additions = ListeningRig(groups), []

@@ -38,6 +38,7 @@ def test_round_robin_gives_each_its_weight(given_weights: list[int], cycles: int
     assert counts == {index: cycles * weight for index, weight in enumerate(given_weights)}
 
 
+@pytest.mark.computing
 @given(weights, st.data())
 def test_round_robin_chooses_only_candidates(given_weights: list[int], data: st.DataObject) -> None:
     robin = RoundRobin(given_weights)

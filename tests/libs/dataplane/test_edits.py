@@ -26,7 +26,7 @@ from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http.plugin import HTTP
 from kubevip_proxy_tcp.plugin import TCP
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 _needs_envoy = pytest.mark.skipif(find_spec("envoy") is None, reason="there is no Envoy for this machine")
 _OWN, _ENVOY = [pytest.param(it, id=it.name) for it in (TCP, HTTP)], pytest.param(ENVOY, id="envoy", marks=_needs_envoy)

@@ -11,6 +11,7 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import open_pool
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_pool_takes_nothing_over_when_its_worker_fails() -> None:
     with pytest.RaisesGroup(pytest.RaisesExc(ProxyError, match="does not start: exit status 1")):

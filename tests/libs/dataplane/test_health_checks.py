@@ -78,6 +78,7 @@ async def answered_by(port: int, *names: str) -> None:
     assert answers == {*names}
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(("provider", "config"), [(TCP, TcpConfig(workers=2)), (HTTP, HttpConfig(workers=2))])
 async def test_ill_backend_gets_no_clients(provider: Any, config: object, tmp_path: Path) -> None:
     """Scenario 86: when all are ill, clients are refused at once."""

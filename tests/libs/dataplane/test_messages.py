@@ -17,6 +17,7 @@ values = st.recursive(
 messages = st.builds(lambda do, rest: {**rest, "do": do}, st.text(), st.dictionaries(st.text(), values, max_size=3))
 
 
+@pytest.mark.computing
 @given(st.lists(messages, max_size=5), st.data())
 def test_decoder_reads_messages_cut_anywhere(sent: list[Message], data: st.DataObject) -> None:
     stream = b"".join(map(encode, sent))

@@ -78,6 +78,7 @@ async def following(*backends):
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 def test_process_ends_while_resolver_is_dead(anyio_backend_name: str) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", PROCESS, anyio_backend_name], capture_output=True, text=True, timeout=20, check=False
@@ -111,6 +112,7 @@ async def test_each_address_is_a_backend_and_is_followed(resolver: Resolver, mon
     assert seen[1].aliases == {"127.0.0.9:80": ["shop.example:80"]}
 
 
+@pytest.mark.process
 async def test_thousand_names_take_few_threads_and_changes(resolver: Resolver) -> None:
     async with following(*(Backend(address=f"n{port}.example", port=port) for port in range(1, 1001))) as seen:
         await until(lambda: resolver.asked >= MOST_LOOKUPS)

@@ -94,6 +94,7 @@ async def kill(proxy: Any, rng: Random) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(("provider", "config"), [(TCP, TcpConfig()), (HTTP, HttpConfig())])
 async def test_proxy_leaks_nothing_under_chaos(provider: Any, config: object, tmp_path: Path) -> None:
     """Scenarios 85, 87 and 96."""

@@ -42,6 +42,7 @@ def anyio_backend() -> str:
 # -- objects
 
 
+@pytest.mark.process
 async def test_server_creates_an_object_once(client: Client) -> None:
     created = await client.create(CONFIG_MAPS, "a", data={"x": "1"})
     assert {"uid", "resourceVersion", "creationTimestamp"} <= created["metadata"].keys()

@@ -101,6 +101,7 @@ async def test_server_refuses_a_wrong_selector(client: Client, query: dict[str, 
     assert await refusal(Invalid, client.ask("GET", client.path(LEASES), query=query)) == (400, "BadRequest")
 
 
+@pytest.mark.process
 async def test_watch_tells_changes_since_a_version(client: Client) -> None:
     listed = await client.ask("GET", client.path(CONFIG_MAPS))
     await client.create(CONFIG_MAPS, "a")
@@ -121,6 +122,7 @@ async def watched(client: Client, resource: Resource, query: dict[str, str]) -> 
         return [dict(event) async for event in stream]
 
 
+@pytest.mark.process
 async def test_watch_tells_a_deletion_when_an_object_is_deselected(client: Client) -> None:
     made = await client.create(CONFIG_MAPS, "a", metadata={"labels": {"x": "1"}})
     for value in ("2", "1"):
@@ -129,12 +131,14 @@ async def test_watch_tells_a_deletion_when_an_object_is_deselected(client: Clien
     assert [event["type"] for event in await watched(client, CONFIG_MAPS, query)] == ["DELETED", "ADDED"]
 
 
+@pytest.mark.process
 async def test_watch_without_a_version_begins_with_all_objects(client: Client) -> None:
     await client.create(CONFIG_MAPS, "a")
     (event,) = await watched(client, CONFIG_MAPS, {"fieldSelector": "metadata.name=a"})
     assert (event["type"], event["object"]["metadata"]["name"]) == ("ADDED", "a")
 
 
+@pytest.mark.process
 async def test_watch_ends_at_its_timeout(client: Client) -> None:
     listed = await client.ask("GET", client.path(LEASES))
     query = {
@@ -157,6 +161,7 @@ async def account(client: Client, server: ApiServer, directory: Path) -> Any:
     return server.access_of(token, directory)
 
 
+@pytest.mark.process
 async def test_role_grants_its_rights_and_no_others(client: Client, server: ApiServer, tmp_path: Path) -> None:
     access = await account(client, server, tmp_path)
     await client.create(LEASES, "a")
@@ -197,6 +202,7 @@ async def _until_permitted(mine: Client) -> None:
                 return
 
 
+@pytest.mark.process
 async def test_status_and_cluster_need_rights_of_their_own(client: Client, server: ApiServer, tmp_path: Path) -> None:
     access = await account(client, server, tmp_path)
     made = await client.create(SERVICES, "web", spec=service())

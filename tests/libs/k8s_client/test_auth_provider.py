@@ -115,6 +115,7 @@ async def running(issuer: Issuer, tmp_path: Path) -> AsyncGenerator[Issuer]:
         await runner.cleanup()
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("name", "config"),
     [
@@ -128,12 +129,14 @@ async def test_valid_token_of_a_cloud_is_used(name: str, config: dict[str, Any],
     assert await token(with_provider(tmp_path, name, config)) == "a"
 
 
+@pytest.mark.process
 async def test_gcp_token_is_used_when_yaml_reads_its_expiry(tmp_path: Path) -> None:
     file = with_provider(tmp_path, "gcp", {"access-token": "a", "expiry": "2999-01-01T00:00:00Z"})
     file.write_text(file.read_text().replace('"2999-01-01T00:00:00Z"', "2999-01-01T00:00:00Z"))
     assert await token(file) == "a"
 
 
+@pytest.mark.process
 async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     printed = json.dumps({"credential": {"access_token": "new", "token_expiry": "2999-01-01T00:00:00Z"}})
     (tmp_path / "gcloud.py").write_text(f"print({printed!r})")
@@ -142,11 +145,13 @@ async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     assert await token(file) == "new"
 
 
+@pytest.mark.process
 async def test_valid_id_token_is_used_without_an_issuer(tmp_path: Path) -> None:
     valid = jwt(HOUR)
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid})) == valid
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("is_basic", [True, False])
 @pytest.mark.usefixtures("children")
 async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: Path) -> None:
@@ -156,6 +161,7 @@ async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: 
         assert len(issuer.given) == 1
 
 
+@pytest.mark.process
 async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(), tmp_path) as issuer:
@@ -167,6 +173,7 @@ async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monke
             assert refused.authorization == f"Bearer {issuer.given[0]}"
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("children")
 async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("RETRY_SECONDS", "POLL_SECONDS"):
@@ -179,6 +186,7 @@ async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, mon
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path) -> None:
     valid = jwt(timedelta(seconds=50))
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid, "idp-issuer-url": "http://x"})) == valid
@@ -225,6 +233,7 @@ async def test_token_that_cannot_be_renewed_names_the_remedy(
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("children")  # a child discards the package's log, which shows secrets
 async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)

@@ -53,6 +53,7 @@ async def test_client_asks_for_a_kubeconfig_outside_a_pod(monkeypatch: pytest.Mo
     )
 
 
+@pytest.mark.process
 async def test_kubeconfig_variable_comes_before_the_service_account(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -103,6 +104,7 @@ async def test_client_warns_of_a_missing_kubeconfig_only_if_named(
     assert (record.levelno == logging.WARNING) is warned
 
 
+@pytest.mark.process
 async def test_kubeconfig_names_several_files_as_for_kubectl(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     missing, one, other = (tmp_path / name for name in ("missing", "one", "other"))
     one.write_text("users: [{name: test, user: {token: first}}]")
@@ -133,6 +135,7 @@ def with_command(tmp_path: Path, *arguments: str) -> Path:
     return file
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("children")
 async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests go on with the old token while the child runs."""
@@ -152,6 +155,7 @@ async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, mon
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 async def test_token_of_a_command_is_kept_until_it_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, children: list[object]
 ) -> None:
@@ -162,6 +166,7 @@ async def test_token_of_a_command_is_kept_until_it_is_refused(
     assert (await read_credentials(access, first.authorization))[0].authorization != first.authorization
 
 
+@pytest.mark.process
 async def test_clients_share_one_child_for_unchanged_kubeconfigs(tmp_path: Path, children: list[object]) -> None:
     """Neither a new token in `tokenFile` nor a refusal starts another one."""
     write_kubeconfig(file := tmp_path / "kc.conf", "https://192.0.2.1:6443", "t")
@@ -175,6 +180,7 @@ async def test_clients_share_one_child_for_unchanged_kubeconfigs(tmp_path: Path,
     assert len(children) == 1
 
 
+@pytest.mark.process
 async def test_service_account_and_missing_file_start_no_child(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, children: list[object]
 ) -> None:
@@ -188,12 +194,14 @@ async def test_service_account_and_missing_file_start_no_child(
     assert children == []
 
 
+@pytest.mark.process
 async def test_no_token_goes_over_plain_http_to_another_machine(tmp_path: Path) -> None:
     write_kubeconfig(file := tmp_path / "kc.conf", "http://192.0.2.1:8001", "t")
     for server, sent in ((None, None), ("http://127.0.0.1:8001", "Bearer t"), ("https://192.0.2.1", "Bearer t")):
         assert (await read_credentials(Access(kubeconfig=file, server=server)))[0].authorization == sent
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("children")
 async def test_command_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "LOADER_SECONDS", 0.1)
@@ -228,6 +236,7 @@ assert sys.dont_write_bytecode
 """
 
 
+@pytest.mark.process
 def test_credentials_are_read_without_writing_a_file(tmp_path: Path) -> None:
     """A Pod's root file system is read-only, and nothing else may be writable. The daemon loads no `kubernetes`."""
     keys = make_keys(tmp_path / "keys") / "n1"

@@ -140,18 +140,21 @@ async def test_request_hands_over_list_items_with_pauses(tmp_path: Path) -> None
     assert max(in_a_turn) < 25
 
 
+@pytest.mark.process
 async def test_request_refuses_a_list_that_is_not_json(tmp_path: Path) -> None:
     async with serving(answer(200, b'{"items": [1 2]}')) as server:
         with pytest.raises(BadAnswer, match="GET /version: not a list in JSON"):
             await ask(kubeconfig(tmp_path, server.port), each=lambda item: None)
 
 
+@pytest.mark.process
 async def test_request_sends_the_token_and_decodes_the_answer(tmp_path: Path) -> None:
     async with serving(answer(200, {"major": "1"})) as server:
         assert await ask(kubeconfig(tmp_path, server.port)) == {"major": "1"}
     assert b"Authorization: Bearer secret-1\r\n" in server.requests[0]
 
 
+@pytest.mark.process
 async def test_clean_up_may_send_requests_after_a_cancellation(tmp_path: Path) -> None:
     async with serving(answer(200, {"major": "1"})) as server:
         with anyio.CancelScope() as stop:
@@ -164,6 +167,7 @@ async def test_clean_up_may_send_requests_after_a_cancellation(tmp_path: Path) -
     assert len(server.requests) == 2
 
 
+@pytest.mark.process
 async def test_request_sends_the_body_with_its_type(tmp_path: Path) -> None:
     async with (
         serving(answer(201, {})) as server,
@@ -175,6 +179,7 @@ async def test_request_sends_the_body_with_its_type(tmp_path: Path) -> None:
     assert b"Content-Type: application/json-patch+json\r\n" in server.requests[0]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("reply", "error"),
     [
@@ -197,6 +202,7 @@ async def test_request_raises_an_error_for_each_kind_of_refusal(
             await ask(kubeconfig(tmp_path, server.port))
 
 
+@pytest.mark.process
 async def test_request_reads_how_long_to_wait(tmp_path: Path) -> None:
     async with serving(answer(429, {}, "Retry-After: 7")) as server:
         with pytest.raises(TooManyRequests) as caught:
@@ -204,17 +210,20 @@ async def test_request_reads_how_long_to_wait(tmp_path: Path) -> None:
     assert caught.value.retry_after_seconds == 7
 
 
+@pytest.mark.process
 async def test_request_gives_up_when_its_time_is_over(tmp_path: Path) -> None:
     async with serving(b"HTTP/1.1 200 OK\r\n", stay_open=True) as server:
         with pytest.raises(TimedOut, match=r"within 0\.2 s"):
             await ask(kubeconfig(tmp_path, server.port), 0.2)
 
 
+@pytest.mark.process
 async def test_request_fails_when_nobody_listens(tmp_path: Path) -> None:
     with pytest.raises(Unreachable, match=r"127\.0\.0\.1"):
         await ask(kubeconfig(tmp_path, 1))
 
 
+@pytest.mark.process
 async def test_waiting_client_hears_when_the_server_answers_others(tmp_path: Path) -> None:
     """Two parts of kubevip with a connection each: an election and a source."""
     heard = anyio.Event()
@@ -238,6 +247,7 @@ async def test_waiting_client_hears_when_the_server_answers_others(tmp_path: Pat
                 await heard.wait()
 
 
+@pytest.mark.process
 async def test_request_refuses_an_endless_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "MOST_ANSWER_BYTES", 1000)
     async with serving(answer(200, b" " * 5000)) as server:
@@ -245,6 +255,7 @@ async def test_request_refuses_an_endless_answer(tmp_path: Path, monkeypatch: py
             await ask(kubeconfig(tmp_path, server.port))
 
 
+@pytest.mark.process
 async def test_error_contains_no_secret(tmp_path: Path) -> None:
     async with serving(answer(401, {"message": "Unauthorized"})) as server:
         with pytest.raises(Unauthorized) as caught:
@@ -262,6 +273,7 @@ async def test_client_waits_for_a_missing_kubeconfig(tmp_path: Path, monkeypatch
             await until_sent(api, server, b"GET /version")
 
 
+@pytest.mark.process
 async def test_client_reads_the_token_again_after_a_401(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "RETRY_SECONDS", 0.01)
     async with serving(answer(401, {}), answer(200, {})) as server:
@@ -272,6 +284,7 @@ async def test_client_reads_the_token_again_after_a_401(tmp_path: Path, monkeypa
             await until_sent(api, server, b"Bearer secret-2")
 
 
+@pytest.mark.process
 async def test_client_reads_a_changed_file_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     quicken(monkeypatch)
     async with serving(answer(200, {})) as server:
@@ -282,6 +295,7 @@ async def test_client_reads_a_changed_file_again(tmp_path: Path, monkeypatch: py
     assert b"Bearer secret-1" in server.requests[0]
 
 
+@pytest.mark.process
 async def test_client_keeps_old_credentials_when_the_file_breaks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -294,6 +308,7 @@ async def test_client_keeps_old_credentials_when_the_file_breaks(
             assert await api.request("GET", "/version", timeout_seconds=5) == {}
 
 
+@pytest.mark.process
 async def test_watch_yields_events_until_the_server_ends_it(tmp_path: Path) -> None:
     events = b'{"type":"ADDED","object":{}}\n{"type":"BOOKMARK","object":{}}\n'
     async with serving(answer(200, events)) as server:
@@ -303,6 +318,7 @@ async def test_watch_yields_events_until_the_server_ends_it(tmp_path: Path) -> N
     assert server.requests[0].startswith(b"GET /x?watch=true ")
 
 
+@pytest.mark.process
 async def test_watch_times_out_when_it_falls_silent(tmp_path: Path) -> None:
     begun = b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1d\r\n{"type":"ADDED","object":{}}\n\r\n'
     async with serving(begun, stay_open=True) as server:
@@ -313,6 +329,7 @@ async def test_watch_times_out_when_it_falls_silent(tmp_path: Path) -> None:
                     await anext(stream)
 
 
+@pytest.mark.process
 async def test_watch_raises_on_entering_when_it_is_refused(tmp_path: Path) -> None:
     async with serving(answer(410, {"reason": "Expired"})) as server:
         async with open_api(Access(kubeconfig=kubeconfig(tmp_path, server.port))) as api:
@@ -321,6 +338,7 @@ async def test_watch_raises_on_entering_when_it_is_refused(tmp_path: Path) -> No
                     pass
 
 
+@pytest.mark.process
 async def test_client_shows_its_credentials_without_secrets(tmp_path: Path) -> None:
     async with serving(answer(200, {})) as server:
         async with open_api(Access(kubeconfig=kubeconfig(tmp_path, server.port))) as api:

@@ -82,6 +82,7 @@ def test_requests_are_made_in_the_name_of_as(login) -> None:
     ]
 
 
+@pytest.mark.process
 def test_command_learns_of_the_cluster_when_it_asks(login, tmp_path: Path) -> None:
     (tmp_path / "login").write_text(COMMAND)
     (tmp_path / "login").chmod(0o755)
@@ -107,12 +108,14 @@ def printing(status: dict[str, str], version: str = "v1") -> str:
     return f"echo '{json.dumps({'apiVersion': version, 'kind': 'ExecCredential', 'status': status})}'"
 
 
+@pytest.mark.process
 def test_command_gives_a_client_certificate(login) -> None:
     script = printing({"clientCertificateData": "C", "clientKeyData": "K"})
     found = login(user={"exec": {"command": "sh", "args": ["-c", script], "apiVersion": "v1"}})
     assert (found["certificate"], found["key"], found["authorization"]) == ({"text": "C"}, {"text": "K"}, "")
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("script", "message"),
     [
@@ -142,6 +145,7 @@ def test_broken_kubeconfig_gets_one_line_without_secrets(login, document: object
         login(document)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

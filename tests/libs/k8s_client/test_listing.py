@@ -28,6 +28,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.computing
 @given(
     items=st.lists(JSON), more=st.dictionaries(st.text().filter(lambda key: key != "items"), JSON), indent=st.booleans()
 )

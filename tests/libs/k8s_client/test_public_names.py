@@ -17,6 +17,7 @@ def test_package_refuses_a_name_that_it_lacks():
         kubevip_k8s.open_pai  # noqa: B018
 
 
+@pytest.mark.process
 def test_options_load_nothing_of_the_client():
     script = "import sys, kubevip_k8s.options; print(*(name for name in sys.modules if name.startswith('kubevip_k8s')))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True)

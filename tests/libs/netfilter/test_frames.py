@@ -55,6 +55,7 @@ def test_gratuitous_arp_has_both_forms(mac: bytes) -> None:
     )
 
 
+@pytest.mark.computing
 @given(MACS, st.ip_addresses(v=6), st.booleans())
 def test_advertisement_equals_what_a_protocol_library_builds(mac: bytes, address: object, is_router: bool) -> None:
     text = mac.hex(":")

@@ -22,6 +22,7 @@ def test_assumed_settings_are_those_of_the_sample() -> None:
     assert set(SAMPLE) <= set(SAMPLE_FILE.read_text().splitlines())
 
 
+@pytest.mark.process
 @as_root
 @pytest.mark.parametrize("owner", [(0, 0), (65534, 0), (65534, 65534)])
 @pytest.mark.parametrize("modes", [(0o700, 0o644), (0o710, 0o640), (0o711, 0o600), (0o755, 0o664), (0o711, 0o606)])

@@ -86,6 +86,7 @@ def leasing(cluster, tmp_path, **config):
     return running(_agent.DhcpAgent(cluster.api(), DhcpAgentConfig(**config), make_host(tmp_path)).run, print)
 
 
+@pytest.mark.process
 def test_plugin():
     check_plugin(kubevip_address_dhcp.plugin)
 
@@ -239,6 +240,7 @@ def test_request_bears_the_client_identifier(name, option):
     assert option in build_request(Request(kind=Kind.DISCOVER, identity=evolve(IDENTITY, client_id=name)), 7, bytes(6))
 
 
+@pytest.mark.process
 def test_only_the_agent_needs_the_kubernetes_client():
     code = "import sys; sys.modules['kubevip_k8s'] = None; import kubevip_address_dhcp._source;"
     code += "from kubevip_address_dhcp.plugin import *; AGENT.config()"
@@ -249,6 +251,7 @@ def test_only_the_agent_needs_the_kubernetes_client():
     assert "[k8s]" in last
 
 
+@pytest.mark.process
 def test_agent_loads_pyroute2_only_for_a_lease():
     code = "import sys, kubevip_address_dhcp._agent; print('pyroute2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"

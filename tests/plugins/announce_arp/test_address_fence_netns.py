@@ -254,6 +254,7 @@ async def test_withdrawal_is_retried_after_a_pause_when_refused(
     assert left[0] - tries[0] < 2
 
 
+@pytest.mark.timed
 async def test_refused_withdrawal_ends_soon_behind_a_fence(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,6 +269,7 @@ async def test_refused_withdrawal_ends_soon_behind_a_fence(
         assert await run_sync(wire.answers, "10.9.0.100") == set()
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["ipv4", "ipv6"])
 async def test_unfenced_withdrawal_waits_for_the_end_of_the_lifetime(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, vip: VirtualIP

@@ -334,6 +334,7 @@ async def test_announcer_paces_many_addresses(wire: Wire, tmp_path: Path) -> Non
             tg.cancel_scope.cancel()
 
 
+@pytest.mark.timed
 async def test_withdrawal_does_not_wait_for_sockets_to_close(wire: Wire, tmp_path: Path) -> None:
     async with ARP.open(ArpConfig(), make_host(tmp_path)) as announcer:
         took: list[float] = []

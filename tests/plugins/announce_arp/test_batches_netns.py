@@ -27,7 +27,7 @@ from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_announce_arp.plugin import ADDRESS, ARP
 from kubevip_netfilter.devices import AddressEvent, Device
 
-pytestmark = [pytest.mark.anyio, pytest.mark.netns]
+pytestmark = [pytest.mark.anyio, pytest.mark.netns, pytest.mark.quick]
 
 COUNT = 300
 VIPS = tuple(

@@ -188,6 +188,7 @@ async def learn(announcer: Any, wire: Wire, vip: VirtualIP, frames: list[bytes])
         await sleep(0.1)
 
 
+@pytest.mark.timed
 @BOTH
 async def test_node_takes_over_at_once_what_a_member_announced(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
     """Each frame alone is enough: a bridge may drop the bytes behind an IPv6 packet."""
@@ -212,6 +213,7 @@ async def test_late_announcement_of_a_member_is_no_conflict(wire: Wire, tmp_path
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.timed
 @BOTH
 async def test_node_asks_quickly_where_only_the_group_is_marked(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
     """Older members announce with the group's mark alone, and so may the nodes of another cluster."""

@@ -329,6 +329,7 @@ def play(delays: list[float], transits: list[float], renewals: list[tuple[float,
     model.sleep(1.0)  # orders that are still under way
 
 
+@pytest.mark.computing
 @settings(max_examples=300, deadline=None)
 @given(DELAYS, TRANSITS, RENEWALS)
 def test_fence_passes_nothing_late_whatever_is_delayed(delays, transits, renewals) -> None:

@@ -12,7 +12,7 @@ from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fe
 from kubevip_announce_arp._fence.tables import table_name
 from kubevip_netfilter.nftables_writer import WriterSocket
 
-pytestmark = pytest.mark.netns
+pytestmark = [pytest.mark.netns, pytest.mark.quick]
 
 ADDRESSES = [f"10.9.0.{number}" for number in range(100, 104)]
 GROUPS = ["a", "b", "c", "d"]

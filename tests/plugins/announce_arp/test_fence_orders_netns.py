@@ -18,7 +18,7 @@ from kubevip_netfilter.nftables import ARP, INET
 from kubevip_netfilter.nftables_sender import OrderSocket
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
-pytestmark = pytest.mark.netns
+pytestmark = [pytest.mark.netns, pytest.mark.quick]
 
 TABLE = "kubevip_fence_test"
 ADD = "ip address add 10.9.0.100/32 dev e0; ip address add 2001:db8:9::100/128 dev e0 nodad"

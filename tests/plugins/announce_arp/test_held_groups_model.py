@@ -124,6 +124,7 @@ class World:
                 self.plan()
 
 
+@pytest.mark.computing
 async def test_fence_follows_tenures_in_any_schedule():
     for seed in range(300):
         rng, world = Random(seed), World()

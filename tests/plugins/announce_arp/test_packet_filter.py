@@ -71,6 +71,7 @@ def test_filter_takes_ndp_by_its_target(frame: bytes, expected: bool) -> None:
     assert takes(claims_filter(ETHERTYPE_IPV6, [OURS6]), frame) is expected
 
 
+@pytest.mark.computing
 @given(st.sets(st.ip_addresses(v=4), max_size=30), st.ip_addresses(v=4))
 def test_filter_takes_exactly_the_claims_of_given_addresses(ours: set[IPv4Address], sender: IPv4Address) -> None:
     program = claims_filter(ETHERTYPE_ARP, ours)

@@ -36,6 +36,7 @@ def outlook(*vips: VirtualIP, **devices: str) -> Outlook:
     return Outlook(node_name="n2", instance="default", machine=MACHINE, vips=vips, devices=devices)
 
 
+@pytest.mark.process
 def test_entry_module_is_as_core_wants_it() -> None:
     assert [provider.name for _, provider in check_plugin(plugin).providers] == ["address", "arp"]
 

@@ -1,8 +1,4 @@
-"""BIRD and FRR as the router of the tests, behind one interface.
-
-`make test` runs a part of the scenarios; with KUBEVIP_TEST_ROUTING=all, all of them run against both routers, and
-a missing router fails them.
-"""
+"""BIRD and FRR as the router of the tests, behind one interface."""
 
 import json
 import os
@@ -22,8 +18,6 @@ from tests.waiting import wait_until
 from kubevip_lab._network.daemon import Daemon, send
 
 ROUTER_AS, NODE_AS = 65000, 4200000001
-IS_THOROUGH = os.environ.get("KUBEVIP_TEST_ROUTING") == "all"
-thorough = pytest.mark.skipif(not IS_THOROUGH, reason="runs with KUBEVIP_TEST_ROUTING=all")
 SYSTEM_PATH = f"{os.environ['PATH']}:/usr/sbin"
 
 #: FRR's daemons are never looked for on PATH, where `bgpd` is OpenBGPD's.
@@ -200,7 +194,7 @@ class Frr(Router):
 def open_router(kind, host, neighbors=(), texts=()):
     """Run a router for these neighbors, or with the files `texts`."""
     if reason := kind.why_missing():
-        (pytest.fail if IS_THOROUGH else pytest.skip)(reason)
+        pytest.skip(reason)
     with tempfile.TemporaryDirectory() as folder:
         if kind is Frr:
             shutil.chown(folder, "frr", "frr")

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from importlib.metadata import requires, version
 
+import pytest
+
 STEP_OF_THE_CLOCK = """
 import time
 wall, step = time.time, 0
@@ -23,6 +25,7 @@ assert not sending.need_ka()
 """
 
 
+@pytest.mark.process
 def test_step_of_the_wall_clock_moves_no_timer():
     done = subprocess.run([sys.executable, "-c", STEP_OF_THE_CLOCK], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -6,9 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from tests.plugins.announce_bgp.routers import Bird, thorough
+from tests.plugins.announce_bgp.routers import Bird
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, thorough]
+pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 
 @pytest.mark.skipif(bool(Bird.why_missing()), reason="there is no bird")

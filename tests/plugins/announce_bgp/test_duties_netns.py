@@ -6,7 +6,7 @@ import anyio
 import pytest
 from attrs import evolve
 from tests.plugins.announce_bgp.network import ip, kernel_routes, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router, thorough
+from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 
 from kubevip import Level, VirtualIP
 from kubevip.errors import AnnounceError
@@ -17,7 +17,7 @@ from kubevip_announce_bgp.plugin import BGP, ROUTE
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 VIP = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", interface="e0")
-BACKENDS = ["asyncio", pytest.param("trio", marks=thorough)]
+BACKENDS = ["asyncio", "trio"]
 PATIENT = {"quiet_seconds": 0.1, "cuts": 2, "enter_within_seconds": 30, "repair_within_seconds": 30}
 
 
@@ -92,9 +92,7 @@ def test_route_keeps_the_duties_of_an_announcer(hosts, tmp_path, backend):
     ("config", "left"),
     [
         (RouteConfig(table=70000, route_type=RouteType.BLACKHOLE), {"198.51.100.1", "198.51.100.2"}),
-        pytest.param(
-            RouteConfig(table=70000, route_type=RouteType.LOCAL, clean=True), {"198.51.100.2"}, marks=thorough
-        ),
+        (RouteConfig(table=70000, route_type=RouteType.LOCAL, clean=True), {"198.51.100.2"}),
     ],
 )
 def test_route_leaves_the_routes_of_others_alone(hosts, tmp_path, config, left):

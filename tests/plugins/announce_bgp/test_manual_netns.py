@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from tests.plugins.announce_bgp.network import Node, open_network
-from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router, thorough
+from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, thorough]
+pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 BLOCKS = re.findall(r"^```\w*\n(.*?)^```$", (Path(__file__).parents[3] / "docs/routing.md").read_text(), re.M | re.S)
 BIRD_BEGINS = "router id 10.0.0.9;\nprotocol device {}\n"

@@ -9,14 +9,12 @@ from contextlib import contextmanager
 import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, kernel_routes, open_network, run, watching_routes
 from tests.plugins.announce_bgp.routers import (
-    IS_THOROUGH,
     NODE_AS,
     ROUTER_AS,
     Bird,
     Frr,
     Neighbor,
     open_router,
-    thorough,
 )
 
 from kubevip._cli.status import render
@@ -74,7 +72,7 @@ def states(node):
 
 
 @pytest.fixture(scope="module", params=[Bird, Frr], ids=["bird", "frr"])
-def shared(request, tmp_path_factory):
+def lab(request, tmp_path_factory):
     with open_network(["n1"]) as hosts, open_router(request.param, hosts["router"], NEIGHBORS) as router:
         node = Node(hosts["n1"], tmp_path_factory.mktemp("node"))
         try:
@@ -83,16 +81,8 @@ def shared(request, tmp_path_factory):
             node.stop()
 
 
-@pytest.fixture
-def lab(shared):
-    """The node and BIRD; FRR, too, in a thorough run."""
-    if isinstance(shared[1], Frr) and not IS_THOROUGH:
-        pytest.skip("runs with KUBEVIP_TEST_ROUTING=all")
-    return shared
-
-
-def test_router_gets_routes_by_every_kind_of_peering(shared, tmp_path):
-    node, router = shared
+def test_router_gets_routes_by_every_kind_of_peering(lab, tmp_path):
+    node, router = lab
     (tmp_path / "key").write_text("secret\n")
     peers = [
         MAIN,
@@ -268,9 +258,9 @@ def frozen(*pids):
     ("word", "number"),
     [
         ("launch", signal.SIGSTOP),
-        pytest.param("speaker", signal.SIGSTOP, marks=thorough),
-        pytest.param("launch", signal.SIGKILL, marks=thorough),
-        pytest.param("speaker", signal.SIGKILL, marks=thorough),
+        ("speaker", signal.SIGSTOP),
+        ("launch", signal.SIGKILL),
+        ("speaker", signal.SIGKILL),
     ],
 )
 def test_speaker_that_dies_or_hangs_is_replaced(lab, word, number):
@@ -283,7 +273,6 @@ def test_speaker_that_dies_or_hangs_is_replaced(lab, word, number):
     node.wait_for(router.routes)
 
 
-@thorough
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
 def test_kernel_worker_that_dies_or_hangs_leaves_no_route(lab, number):
     node, _ = lab
@@ -309,7 +298,6 @@ def test_killed_control_process_leaves_nothing(lab):
     node.wait_for(lambda: not kernel_routes(node.host, "198") and not {"192.0.2.1", "2001:db8::1"} & node.addresses())
 
 
-@thorough
 def test_routes_go_when_all_processes_hang_or_die(lab):
     node, router = lab
     configure(node, [{**MAIN, "bfd": {}}], [vip("192.0.2.1", "route")])
@@ -326,7 +314,6 @@ def test_routes_go_when_all_processes_hang_or_die(lab):
     assert "192.0.2.1" not in node.addresses()
 
 
-@thorough
 def test_router_that_was_away_gets_only_the_newest_routes(lab):
     node, router = lab
     configure(node, [MAIN], [vip("192.0.2.1")])
@@ -349,7 +336,6 @@ def test_router_that_was_away_gets_only_the_newest_routes(lab):
     router.start()
 
 
-@thorough
 def test_node_peers_again_with_a_router_that_forgot_it_in_silence(lab):
     node, router = lab
     configure(node, [peer("quiet", "10.0.1.8", holdTime="9s")], [vip("192.0.2.1")])
@@ -361,7 +347,6 @@ def test_node_peers_again_with_a_router_that_forgot_it_in_silence(lab):
     node.wait_for(router.routes)
 
 
-@thorough
 def test_node_stays_fit_when_one_of_two_peerings_fails(lab):
     node, router = lab
     configure(node, [{**MAIN, "bfd": {}}, peer("six", address="fd00:1::1")], [vip("2001:db8::1")])
@@ -378,7 +363,6 @@ def test_node_stays_fit_when_one_of_two_peerings_fails(lab):
     node.wait_for(lambda: states(node)["main"] == "established")
 
 
-@thorough
 def test_router_keeps_routes_for_a_graceful_restart(lab):
     node, router = lab
     configure(node, [peer("calm", "10.0.1.8", gracefulRestart="30s")], [vip("192.0.2.1")])
@@ -403,7 +387,6 @@ def test_router_keeps_routes_for_a_graceful_restart(lab):
     assert re.search("Peer de-configured|Peer Unconfigured|Peer De-configured", router.describe_neighbors())
 
 
-@thorough
 def test_thousand_addresses_of_both_families_come_and_go(lab):
     node, router = lab
     addresses = [f"198.18.{it // 250}.{it % 250 + 1}" for it in range(500)] + [f"2001:db8::1:{it}" for it in range(500)]

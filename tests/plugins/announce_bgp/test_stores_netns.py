@@ -6,14 +6,14 @@ from types import SimpleNamespace
 import pytest
 from tests.integration.test_kubernetes import Kubectl
 from tests.plugins.announce_bgp.network import Node, cut_off, ip, open_network, run
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router, thorough
+from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.election_etcd import servers
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NAMESPACES, SERVICES
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, open_api_server
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, thorough]
+pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 ADDRESSES = {"n1": "10.0.1.2", "n2": "10.0.2.2"}
 VIP = "192.0.2.10"

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router, thorough
+from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 
 from kubevip_announce_bgp._protocol.peering import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send
@@ -83,7 +83,7 @@ class Site:
         return served
 
 
-@pytest.fixture(scope="module", params=[Bird, pytest.param(Frr, marks=thorough)], ids=["bird", "frr"])
+@pytest.fixture(scope="module", params=[Bird, Frr], ids=["bird", "frr"])
 def site(request, tmp_path_factory):
     with ExitStack() as stack:
         hosts = stack.enter_context(open_network(ADDRESSES))
@@ -106,7 +106,6 @@ def test_new_holder_outbids_the_route_of_one_that_is_cut_off(site):
     site.wait_for(lambda: len(site.router.paths(f"{SINGLE}/32")) == 1)
 
 
-@thorough
 def test_route_follows_a_move(site):
     old = site.holder()
     new = next(it for it in ADDRESSES if it != old)
@@ -145,7 +144,6 @@ def test_routes_stay_with_the_worst_preference_when_all_are_unfit(site):
     site.mend("n2")
 
 
-@thorough
 def test_stopped_node_withdraws_before_its_address_goes(site):
     node = site.nodes["n3"]
     site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))

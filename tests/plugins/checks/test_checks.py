@@ -118,6 +118,7 @@ async def test_http_check_judges_the_answer(opened, answer, keys, problem):
     assert (result.is_good, result.reason.partition("/: ")[2]) == (not problem, problem)
 
 
+@pytest.mark.process
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
 async def test_https_check_verifies_only_with_an_authority(opened, tmp_path):
     key, certificate = tmp_path / "key", tmp_path / "crt"
@@ -154,6 +155,7 @@ def start(tmp_path):
         process.wait()
 
 
+@pytest.mark.process
 async def test_process_check_keeps_the_contract(opened, start):
     running = [start()]
 
@@ -167,6 +169,7 @@ async def test_process_check_keeps_the_contract(opened, start):
     await check_health_check(lambda: opened(PROCESS, name=start.name), spoil=kill, mend=start_again)
 
 
+@pytest.mark.process
 async def test_process_check_notices_the_end_of_the_last_one(opened, start):
     processes = sorted((start(), start()), key=lambda it: it.pid)
     async with opened(PROCESS, name=start.name) as check:
@@ -183,6 +186,7 @@ async def test_process_check_notices_the_end_of_the_last_one(opened, start):
         assert await check.probe(HERE) == CheckResult(is_good=False, reason=reason, is_certain=True)
 
 
+@pytest.mark.process
 async def test_process_check_reads_the_pid_file_each_time(opened, start, tmp_path):
     file = tmp_path / "pid"
     async with opened(PROCESS, pidFile=str(file), immediate=False) as check:

@@ -219,6 +219,7 @@ async def test_change_counts_while_the_cluster_is_taken_over(monkeypatch):
         assert agent.status()["services"] == view.SLICE + 1
 
 
+@pytest.mark.computing
 async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
     """Neither a list that may not be changed nor a full one delays a Service; each is logged once."""
     cluster = cluster_with(cidr_global="192.168.0.0/24")
@@ -303,6 +304,7 @@ async def test_two_cloud_providers_never_give_an_address_twice():
         assert len(set(given)) == 20
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_address_is_given_twice_whatever_fails(seed):
     """Scenarios 79, 81 and 132: three cloud providers at once, Services that come and go, slow and lost answers."""

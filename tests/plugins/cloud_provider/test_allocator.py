@@ -332,6 +332,7 @@ class Model:
         return users
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("seed", range(5))
 def test_no_address_is_given_twice_in_random_operations(seed):
     """Scenario 81."""

@@ -137,6 +137,7 @@ async def test_pools_say_beforehand_which_addresses_would_change():
     assert [*as_lines(found, "")][-1] == f"shop/k3s      192.168.0.70  192.168.0.200  {why}"
 
 
+@pytest.mark.process
 def test_pools_command_reads_the_kubeconfig_of_the_home(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):

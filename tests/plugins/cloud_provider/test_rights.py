@@ -124,6 +124,7 @@ async def test_cloud_provider_needs_no_more_rights_than_granted(options, tmp_pat
     assert api.forbidden == []
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("options", [(), ("--namespace-lists",)], ids=["default", "lists"])
 async def test_pod_needs_each_verb_that_the_manifest_grants(options, tmp_path):
     """Only Pods that elect by the Lease get it by name; they have this account until they are replaced."""
@@ -133,6 +134,7 @@ async def test_pod_needs_each_verb_that_the_manifest_grants(options, tmp_path):
     assert unused == [f"get leases ['{LEASE}']"]
 
 
+@pytest.mark.computing
 async def test_pod_needs_exactly_the_rights_of_the_option_metallb(tmp_path):
     """Only Pods that elect by the Lease write it; they have this account until they are replaced."""
     objects = [*manifest(*POOL, "--metallb").values()]

@@ -134,6 +134,7 @@ def names(kind: str) -> set[tuple[str, str, str]]:
     return {(it["kind"], it["metadata"].get("namespace", ""), it["metadata"]["name"]) for it in made}
 
 
+@pytest.mark.computing
 def test_manifests_share_no_name() -> None:
     for one, other in combinations(SIDE_BY_SIDE, 2):
         assert names(one) & names(other) == set()

@@ -20,6 +20,7 @@ from kubevip.errors import ElectionError
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
 
 
+@pytest.mark.timed
 async def test_successor_waits_for_no_lease_after_a_release(etcd_server: Member, tmp_path: Path) -> None:
     took: list[float] = []
     async with standing(tmp_path, etcd_server.url, "n1", "n2") as nodes, create_task_group() as tg:

@@ -58,6 +58,7 @@ async def left_by(folder: Path, options: dict[str, Any], then: Callable[[bytes],
     assert list(wills.values()) == [None]
 
 
+@pytest.mark.timed
 async def test_will_of_a_dead_node_lets_its_successor_hold(etcd_server: Member, tmp_path: Path) -> None:
     async def die(payload: bytes) -> None:
         async with opened(tmp_path, etcd_server.url, "n1") as (successor,), create_task_group() as tg:

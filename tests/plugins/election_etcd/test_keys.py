@@ -17,6 +17,7 @@ def test_keys_are_those_of_etcds_own_elections() -> None:
     assert KEYS.move("api") == b"/kubevip/api:move"
 
 
+@pytest.mark.computing
 @given(st.text(min_size=1), st.integers(1, 1 << 62))
 def test_key_says_which_group_it_is_about(group: str, lease: int) -> None:
     try:

@@ -6,6 +6,7 @@ from collections import deque
 from random import Random
 
 import pytest
+from tests.stages import two_quick
 
 from kubevip import Placement
 from kubevip_election_etcd._client.values import Change, Delete, Deleted, KeyValue, Put, Write
@@ -110,14 +111,14 @@ def run(seed: int, placement: Placement) -> tuple[list[Node], Store, float]:
     return nodes, store, now
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", two_quick(range(60)))
 def test_one_fit_node_holds_whatever_is_late(seed: int) -> None:
     nodes, store, _ = run(seed, Placement())
     assert [node.fitness for node in nodes if node.holds] == [100]
     assert len(store.keys) == len(nodes)
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", two_quick(range(60)))
 def test_preferred_node_holds_in_the_end(seed: int) -> None:
     nodes, _, _ = run(seed, Placement(prefer=("n1", "n3"), fail_back_seconds=5.0))
     assert [node.name for node in nodes if node.holds] == ["n3"]

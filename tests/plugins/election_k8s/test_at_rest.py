@@ -44,6 +44,7 @@ class Counted:
         return self._api.watch(path, **more)
 
 
+@pytest.mark.computing
 async def test_holder_renews_each_second_and_followers_only_watch(tmp_path: Path) -> None:
     cluster = FakeCluster()
     async with AsyncExitStack() as stack:

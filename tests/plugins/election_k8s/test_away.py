@@ -102,6 +102,7 @@ async def test_late_holder_leads_in_another_term(server: Leases, tmp_path: Path)
         assert server.objects[LEASE]["spec"]["leaseTransitions"] == 0
 
 
+@pytest.mark.computing
 async def test_one_node_holds_after_a_long_outage(server: Leases, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         nodes = await opened(stack, server, tmp_path, "n1", "n2", "n3")

@@ -178,6 +178,7 @@ async def test_restarted_process_waits_for_its_predecessors_lease(server: Leases
         assert server.holder(LEASE).startswith("n1_")
 
 
+@pytest.mark.computing
 async def test_thousand_groups_cost_one_renewal(server: Leases, tmp_path: Path) -> None:
     async with running(server, "n1", tmp_path) as n1:
         stands = [n1.stand(f"group-{number}") for number in range(1000)]
@@ -214,6 +215,7 @@ async def test_groups_spread_over_nodes_when_each_has_a_lease(server: Leases, tm
         assert b2.holds
 
 
+@pytest.mark.computing
 async def test_each_of_many_leases_costs_one_renewal(server: Leases, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         n1, n2 = await opened(stack, server, tmp_path, "n1", "n2", config=evolve(CONFIG, scope=Scope.SERVICE))

@@ -159,6 +159,7 @@ def holders(server: Leases) -> list[str]:
     return [name for before, name in zip(["", *held], held, strict=False) if name and name != before]
 
 
+@pytest.mark.computing
 async def test_address_without_a_ready_node_leaves_its_group_alone(server: Leases, tmp_path: Path) -> None:
     """Scenario 118: the interface that a Service names is nowhere."""
     async with world(server, tmp_path, ground=lambda ground: ground.unready.add("c")) as it:
@@ -172,6 +173,7 @@ async def test_address_without_a_ready_node_leaves_its_group_alone(server: Lease
         assert it.silent_seconds("a") < 0.1
 
 
+@pytest.mark.computing
 async def test_address_in_use_elsewhere_leaves_its_group_alone(server: Leases, tmp_path: Path) -> None:
     """Scenario 118: nobody knows before it is tried, and then it is known for the one who tried only."""
     async with world(server, tmp_path, ground=lambda ground: ground.refused.add("c")) as it:
@@ -184,6 +186,7 @@ async def test_address_in_use_elsewhere_leaves_its_group_alone(server: Leases, t
         assert it.machines["n1"].fitness == 100
 
 
+@pytest.mark.computing
 async def test_group_moves_to_a_node_that_can_hold_all_of_it(server: Leases, tmp_path: Path) -> None:
     def lacks_a_device_on_n1(ground: Ground) -> None:
         if ground.name == "n1":
@@ -195,6 +198,7 @@ async def test_group_moves_to_a_node_that_can_hold_all_of_it(server: Leases, tmp
         assert it.ups("c") == holders(server)[1:]
 
 
+@pytest.mark.computing
 async def test_holder_tries_a_failing_address_ever_less_often(server: Leases, tmp_path: Path) -> None:
     async with world(server, tmp_path, ground=lambda ground: ground.refused.update("abc")) as it:
         await sleep(TEN_MINUTES)
@@ -205,6 +209,7 @@ async def test_holder_tries_a_failing_address_ever_less_often(server: Leases, tm
         assert it.log == []
 
 
+@pytest.mark.computing
 async def test_group_stays_when_all_links_are_down(server: Leases, tmp_path: Path) -> None:
     def has_no_carrier(ground: Ground) -> None:
         ground.link = FAILED
@@ -214,6 +219,7 @@ async def test_group_stays_when_all_links_are_down(server: Leases, tmp_path: Pat
         assert len(holders(server)) <= 8 * len(it.machines)
 
 
+@pytest.mark.computing
 async def test_group_moves_when_the_link_of_its_holder_is_down(server: Leases, tmp_path: Path) -> None:
     async with world(server, tmp_path) as it:
         await sleep(60)
@@ -228,6 +234,7 @@ async def test_group_moves_when_the_link_of_its_holder_is_down(server: Leases, t
         assert len(holders(server)) == 2
 
 
+@pytest.mark.computing
 async def test_drained_node_holds_on_when_it_is_alone(server: Leases, tmp_path: Path) -> None:
     async with world(server, tmp_path, ("n1",)) as it:
         await sleep(10)
@@ -254,6 +261,7 @@ async def test_group_leaves_a_drained_node_at_once(server: Leases, tmp_path: Pat
         )
 
 
+@pytest.mark.computing
 async def test_group_stays_until_one_node_passes_the_health_check(server: Leases, tmp_path: Path) -> None:
     async with world(server, tmp_path) as it:
         await sleep(60)
@@ -288,6 +296,7 @@ async def test_holder_withdraws_its_offer_when_it_is_fit_again(server: Leases, t
         assert holders(server) == ["n1"]
 
 
+@pytest.mark.computing
 async def test_holder_repeats_a_removed_offer_slowly(server: Leases, tmp_path: Path) -> None:
     """Something takes every annotation away as soon as it is written."""
     put = server.put

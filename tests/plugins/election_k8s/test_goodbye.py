@@ -144,6 +144,7 @@ def test_goodbye_releases_its_own_tenure_only(holder: str, transitions: int, is_
     assert after["spec"] == expected
 
 
+@pytest.mark.process
 def test_goodbye_needs_the_standard_library_only() -> None:
     assert goodbye.ORDER >= FIRST_NOTICE
     script = f"import sys; import {goodbye.__name__}; print(*sys.modules)"

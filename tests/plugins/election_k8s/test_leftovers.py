@@ -17,7 +17,7 @@ from kubevip_election_k8s._config import Scope
 from kubevip_election_k8s._lease.leftovers import FORGOTTEN_SECONDS
 from kubevip_k8s import Forbidden
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.computing]
 
 EACH = evolve(CONFIG, scope=Scope.SERVICE)
 A_WHILE = FORGOTTEN_SECONDS + 150

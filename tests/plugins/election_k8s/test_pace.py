@@ -28,6 +28,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
     return virtual_time
 
 
+@pytest.mark.computing
 async def test_node_takes_no_more_leases_than_the_api_bears(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -55,6 +56,7 @@ async def test_node_takes_no_more_leases_than_the_api_bears(
         assert "the API bears the Leases of all 30 groups again" in caplog.messages
 
 
+@pytest.mark.computing
 async def test_outage_costs_few_requests_when_many_leases_wait(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

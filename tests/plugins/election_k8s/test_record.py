@@ -28,6 +28,7 @@ def test_micro_time_is_in_utc() -> None:
     assert micro_time(datetime(2026, 11, 25, 10, 0, tzinfo=moscow)) == "2026-11-25T07:00:00.000000Z"
 
 
+@pytest.mark.computing
 @given(st.dictionaries(st.sampled_from(KEYS), JSON) | JSON)
 def test_any_lease_can_be_read(spec: object) -> None:
     record = read_record({"spec": spec})

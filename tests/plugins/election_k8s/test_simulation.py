@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve
 from tests.plugins.election_k8s.simulator import Broken, play
+from tests.stages import two_quick
 
 from kubevip_election_k8s._lease.candidate import Candidate, Write
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.computing
 
 
-@pytest.mark.parametrize("first", range(0, 240, 40))
+@pytest.mark.parametrize("first", two_quick(range(0, 240, 40)))
 def test_no_schedule_lets_two_hold(first: int) -> None:
     takeovers = sum(play(seed).takeovers for seed in range(first, first + 40))
     assert takeovers > 40  # schedules in which nothing happens prove nothing

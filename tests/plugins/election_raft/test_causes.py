@@ -1,11 +1,14 @@
 """Every reason for which a member comes to hold a group has a kind."""
 
+import pytest
+
 from kubevip import Cause
 from kubevip_election_raft._candidates import _cause_of
 
 from .simulator import World
 
 
+@pytest.mark.computing
 def test_every_reason_of_the_simulator_has_a_kind():
     kinds = {}
 

@@ -76,8 +76,11 @@ def test_members_learn_each_others_names_from_certificates(keys: Path) -> None:
     assert asking._tls.version() == "TLSv1.3"
 
 
+@pytest.mark.computing
 @given(st.lists(st.binary(min_size=1, max_size=40_000), max_size=5), st.integers(1, 5000))
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
+@settings(
+    deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow], max_examples=30
+)
 def test_channel_decrypts_records_however_they_are_cut(keys: Path, said: list[bytes], size: int) -> None:
     asking, serving = standing_pair(keys)
     sealed, opened = b"".join(map(asking.seal, said)), b""
@@ -178,7 +181,11 @@ def test_member_without_keys_is_told_that_the_other_has_some(keys: Path) -> None
 
 
 @given(st.binary(max_size=600))
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=EXAMPLES)
+@settings(
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    max_examples=EXAMPLES,
+)
 def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data: bytes) -> None:
     channel = server(keys / "n2")
     try:
@@ -187,8 +194,13 @@ def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data
         pass
 
 
+@pytest.mark.computing
 @given(st.integers(0, 2**32), st.integers(0, 255), st.integers(0, 3))
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=EXAMPLES)
+@settings(
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    max_examples=EXAMPLES,
+)
 def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, value: int, flight: int) -> None:
     """After any change of a client's bytes the server knows the client's name, or ends with a ChannelError."""
     asking, serving = client(keys / "n1"), server(keys / "n2")

@@ -184,6 +184,7 @@ def test_decoder_restores_what_was_encoded(frame: Frame) -> None:
     assert Decoder().feed(encode(frame)) == [frame]
 
 
+@pytest.mark.computing
 @given(st.lists(frames, min_size=1, max_size=4), st.integers(1, 50))
 def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int) -> None:
     data, decoder, received = b"".join(map(encode, sent)), Decoder(), list[Frame]()
@@ -203,12 +204,14 @@ def written(messages: Sequence[Any], version: int = 2) -> bytes:
     return data
 
 
+@pytest.mark.computing
 @given(st.lists(frames.map(lambda frame: frame.message), max_size=30))
 def test_decoder_restores_messages_that_came_as_changes(messages: list[Any]) -> None:
     for version in (2, 3):
         assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages
 
 
+@pytest.mark.computing
 @given(st.lists(st.lists(st.integers(0, 12), max_size=14), min_size=2, max_size=4))
 def test_decoder_restores_long_lists_that_came_as_changes(lists: list[list[int]]) -> None:
     claims = {number: Claim(group=f"g{number}", grant=Grant(term=1, index=number)) for number in range(13)}
@@ -270,6 +273,7 @@ def test_decoder_raises_only_frame_errors_for_any_body(body: bytes) -> None:
         pass
 
 
+@pytest.mark.computing
 @given(frames, st.data())
 @settings(max_examples=EXAMPLES)
 def test_decoder_raises_only_frame_errors_for_a_changed_field(frame: Frame, data: st.DataObject) -> None:

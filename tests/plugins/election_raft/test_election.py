@@ -28,7 +28,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, on_asyncio, pytest.mark.process]
 
 
 async def test_three_members_have_one_holder_that_all_know(tmp_path: Path) -> None:

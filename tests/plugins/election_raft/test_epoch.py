@@ -330,6 +330,7 @@ class _Member:
         return self.election.status() if self.election is not None else {}
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_group_recovers_when_two_of_three_are_lost_and_return(tmp_path: Path) -> None:
     """The third is recovered and holds; one that comes back holds nothing, joins, and is added."""
@@ -372,6 +373,7 @@ async def test_group_recovers_when_two_of_three_are_lost_and_return(tmp_path: Pa
         await n3.stop()
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_kept_members_find_each_other_at_new_addresses(tmp_path: Path) -> None:
     """The state that is recovered has the old ones."""

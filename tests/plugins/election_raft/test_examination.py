@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.process
 async def test_doctor_tells_which_members_can_be_reached(tmp_path: Path) -> None:
     ports = [free_port("127.0.0.1") for _ in range(3)]
     members = tuple(

@@ -270,6 +270,7 @@ async def test_member_that_is_alone_leaves_none(tmp_path: Path) -> None:
         assert wills.left == {}
 
 
+@pytest.mark.process
 def test_goodbye_imports_only_the_standard_library() -> None:
     code = (
         "import sys; before = set(sys.modules); import kubevip_election_raft._wire.goodbye; "

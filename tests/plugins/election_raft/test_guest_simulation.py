@@ -11,25 +11,18 @@ import sys
 from random import Random
 
 import pytest
+from tests.stages import two_quick
 
 from .guests import WithGuests, draw_guests
-from .simulator import ViolationError
 
 pytestmark = pytest.mark.computing
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "64"))
-CHUNKS = 8
 
 
-@pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_invariants_hold_with_guests(chunk: int) -> None:
-    found = list[str]()
-    for seed in range(chunk, SEEDS, CHUNKS):
-        try:
-            WithGuests(seed).run()
-        except ViolationError as violation:
-            found.append(str(violation))
-    assert found == []
+@pytest.mark.parametrize("seed", two_quick(range(SEEDS)))
+def test_invariants_hold_with_guests(seed: int) -> None:
+    WithGuests(seed).run()  # raises ViolationError
 
 
 @pytest.mark.parametrize(

@@ -105,6 +105,7 @@ def test_groups_of_a_dead_member_go_to_voters_and_guests() -> None:
     assert {name: held(group, name) for name in ("n1", "n2", "n4", "n5")} == {"n1": 4, "n2": 4, "n4": 2, "n5": 2}
 
 
+@pytest.mark.computing
 def test_members_that_come_late_get_their_share() -> None:
     """The groups come from members that hold more than the average, once, and after a while."""
     group = Group(1, most_voters=3, groups=tuple(f"g{number}" for number in range(12)))

@@ -158,6 +158,7 @@ def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
     )
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
@@ -175,6 +176,7 @@ def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     assert count_held(world)[name] == (6 if reason == "fail-back" else 2)
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
     """A follower of an earlier release does not call itself overloaded."""
@@ -227,6 +229,7 @@ def test_leader_blames_no_disk_for_a_member_that_was_away(fault, seconds):
     assert count_held(world)[name] == 6
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("groups", [20, 100])
 def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     """Few offers reach a new leader with the votes, many beforehand."""
@@ -266,6 +269,7 @@ def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
     assert leader.raft.leader.followers[name].matched == leader.raft.log.last_index
 
 
+@pytest.mark.computing
 def test_member_is_the_last_fit_successor_while_on_probation():
     world = start(World(1, weather=Weather(members=5, **CALM)))
     slow, unfit, *others = list_successors(world)
@@ -279,6 +283,7 @@ def test_member_is_the_last_fit_successor_while_on_probation():
     assert count_held(world).total() == 6
 
 
+@pytest.mark.computing
 def test_leader_takes_its_groups_back_when_its_overload_ends():
     world = start_three()
     leader = find_leader(world)
@@ -313,6 +318,7 @@ def test_slow_disks_delay_a_takeover_by_one_save():
     assert (count_held(world).total(), find_leader(world).raft.term) == (6, 1)
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_guest_gets_the_vote_of_a_member_with_a_hung_disk(role):
     world = start_with_two_guests()
@@ -321,6 +327,7 @@ def test_guest_gets_the_vote_of_a_member_with_a_hung_disk(role):
     assert len({*find_leader(world).members} - {name}) == 3
 
 
+@pytest.mark.computing
 def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
     world = start_with_two_guests()
     hang(world, [hung := pick(world, "guest")])

@@ -50,6 +50,7 @@ class SlowNode(World):
         )
 
 
+@pytest.mark.computing
 def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
     """The node is late by more than leases last, from the moment at which it knows that it is slow."""
     world = SlowNode(3, weather=CALM)

@@ -35,6 +35,7 @@ from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_
 pytestmark = [pytest.mark.anyio, on_asyncio]
 
 
+@pytest.mark.process
 async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
     """Scenario A 15: asked of any member, also to remove the leader."""
     rig = Rig(tmp_path)
@@ -71,6 +72,7 @@ async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
             await rig.elections[rest].request("recover", {})
 
 
+@pytest.mark.process
 async def test_member_removes_itself_when_asked_to(tmp_path: Path) -> None:
     """The leader and a follower are asked; a repeated request finds it done, which is no failure."""
     rig = Rig(tmp_path, size=4)
@@ -91,6 +93,7 @@ async def test_member_removes_itself_when_asked_to(tmp_path: Path) -> None:
                 await rig.elections[name].request("remove", {"name": "n9"})
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("verb", ["remove", "add"])
 async def test_member_change_is_retried_when_the_answer_is_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, verb: str
@@ -115,6 +118,7 @@ async def test_member_change_is_retried_when_the_answer_is_lost(
         assert lost
 
 
+@pytest.mark.process
 async def test_member_change_is_retried_when_lost_with_the_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,6 +143,7 @@ async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
         node.roster.membership = Membership.REMOVED
 
 
+@pytest.mark.process
 async def test_interrupted_replacement_goes_on_when_it_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +168,7 @@ async def test_interrupted_replacement_goes_on_when_it_is_repeated(
             await rig.elections[other].request("replace", {"name": "n9"})
 
 
+@pytest.mark.process
 async def test_member_that_is_asked_to_replace_itself_stays_one(tmp_path: Path) -> None:
     """Nobody would be there to ask that it is added again."""
     rig = Rig(tmp_path)
@@ -175,6 +181,7 @@ async def test_member_that_is_asked_to_replace_itself_stays_one(tmp_path: Path) 
         assert node.node.state.agreed.members_index == before
 
 
+@pytest.mark.process
 async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     async with rig.running():
@@ -185,6 +192,7 @@ async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Pat
         assert len(disk_ids) == 3
 
 
+@pytest.mark.process
 async def test_member_that_lost_its_disk_waits_until_it_is_replaced(tmp_path: Path) -> None:
     """Scenario A 16: the others go on; the member votes for nobody, names the remedy, and joins again afterwards."""
     rig = Rig(tmp_path)
@@ -209,6 +217,7 @@ async def test_member_that_lost_its_disk_waits_until_it_is_replaced(tmp_path: Pa
         assert "lost its disk" not in str(rig.elections["n1"].status()["warnings"])
 
 
+@pytest.mark.process
 async def test_member_removed_while_offline_learns_of_it(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     async with AsyncExitStack() as stack:
@@ -244,6 +253,7 @@ def places(election: RaftElection) -> list[str]:
     return [row["address"].partition(":")[0] for row in rows]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("names", [("n2",), ("n1", "n2", "n3")])
 async def test_members_find_each_other_when_all_addresses_changed(tmp_path: Path, names: tuple[str, ...]) -> None:
     """One after the other, or all at once."""
@@ -262,6 +272,7 @@ async def test_members_find_each_other_when_all_addresses_changed(tmp_path: Path
             assert election.status()["warnings"] == []
 
 
+@pytest.mark.process
 async def test_members_with_keys_find_a_peer_at_an_unknown_address(tmp_path: Path) -> None:
     keys = make_keys(tmp_path / "keys")
     old = config(3, insecure=False)
@@ -294,6 +305,7 @@ async def test_members_with_keys_find_a_peer_at_an_unknown_address(tmp_path: Pat
         assert elections["n3"].status()["warnings"] == []
 
 
+@pytest.mark.process
 async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path) -> None:
     """A witness by the log holds nothing, despite its file; a member that its file omits stays a member."""
     rig = Rig(tmp_path)
@@ -320,6 +332,7 @@ async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path)
             tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 async def test_members_form_no_group_when_their_files_differ(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     raft = config(4)
     ours, theirs = evolve(raft, members=raft.members[:3]), evolve(raft, members=(*raft.members[:2], raft.members[3]))

@@ -79,6 +79,7 @@ async def test_member_of_another_ca_is_refused_and_counted(
     assert len(refusals) == 1  # the same again is counted only
 
 
+@pytest.mark.process
 async def test_status_says_that_a_member_of_another_ca_is_waited_for(port: int, keys: Path, tmp_path: Path) -> None:
     settings = config(3, port=Port(port), insecure=False, pki=keys / "n1")
     two = member("n2", port, make_keys(tmp_path / "other"))
@@ -245,6 +246,7 @@ async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_p
         await until(lambda: not one.problem("n2") and not two.problem("n1"))
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("soon")
 async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Scenario 146: three members, three steps, each copied to one member after the other.

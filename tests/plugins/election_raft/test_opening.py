@@ -29,6 +29,7 @@ from .members import Stand, config, host
 pytestmark = [pytest.mark.anyio, on_asyncio]
 
 
+@pytest.mark.process
 async def test_restarted_member_goes_on_in_its_term(tmp_path: Path) -> None:
     """Scenario A 2: alone, it elects itself, in a term that it never had, and the decision is a new one."""
     settings = config(1)
@@ -46,6 +47,7 @@ async def test_restarted_member_goes_on_in_its_term(tmp_path: Path) -> None:
     assert terms == sorted(set(terms))
 
 
+@pytest.mark.process
 async def test_peers_accept_a_member_that_is_reopened_at_once(tmp_path: Path) -> None:
     """After a full disk or a new configuration a member's rounds begin anew, and must not be taken for old ones."""
     settings = config(3)
@@ -68,6 +70,7 @@ async def test_peers_accept_a_member_that_is_reopened_at_once(tmp_path: Path) ->
                 tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 async def test_status_tells_who_is_there_and_who_is_waited_for(tmp_path: Path) -> None:
     settings = config(3)
     async with RAFT.open(settings, host(tmp_path, "n1")) as election:
@@ -110,6 +113,7 @@ async def test_status_tells_who_is_there_and_who_is_waited_for(tmp_path: Path) -
             await election.move("api", "n2")
 
 
+@pytest.mark.process
 async def test_status_counts_how_long_renewals_take(tmp_path: Path) -> None:
     began = current_time()
     async with RAFT.open(config(1), host(tmp_path, "n1")) as election, create_task_group() as tg:
@@ -120,6 +124,7 @@ async def test_status_counts_how_long_renewals_take(tmp_path: Path) -> None:
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.process
 async def test_status_tells_which_configuration_each_member_runs(tmp_path: Path) -> None:
     settings, digests = config(3), {"n1": "5f0c1a9e", "n2": "5f0c1a9e", "n3": "9b77e310"}
     async with AsyncExitStack() as stack:
@@ -154,6 +159,7 @@ async def test_node_that_is_no_member_is_refused(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.process
 async def test_state_of_another_cluster_is_refused(tmp_path: Path) -> None:
     settings = config(1)
     async with RAFT.open(settings, host(tmp_path, "n1")) as election, create_task_group() as tg:
@@ -167,6 +173,7 @@ async def test_state_of_another_cluster_is_refused(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("timing", "priorities"),
     [

@@ -87,6 +87,7 @@ MEMBERS = st.lists(st.tuples(*map(st.sampled_from, WORDS)).map(" ".join), min_si
 )
 
 
+@pytest.mark.computing
 @given(MEMBERS, st.sampled_from((1, 3, 5)))
 def test_changes_come_to_an_end(members: list[Member], most: int) -> None:
     """An odd number of members votes then, and no lost voter that a guest could replace."""

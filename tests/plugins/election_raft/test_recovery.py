@@ -10,6 +10,7 @@ from collections.abc import Collection
 
 import pytest
 from attrs import evolve
+from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.epoch import joining
@@ -22,13 +23,11 @@ from .weather import Machine
 pytestmark = pytest.mark.computing
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "64")) // 8
-CHUNKS = 4
 
 
-@pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_returning_member_joins_after_a_recovery(chunk: int) -> None:
-    for seed in range(chunk, SEEDS, CHUNKS):
-        Recovery(seed).run()
+@pytest.mark.parametrize("seed", two_quick(range(SEEDS)))
+def test_returning_member_joins_after_a_recovery(seed: int) -> None:
+    Recovery(seed).run()
 
 
 class _HeedlessOfEpochs(Recovery):

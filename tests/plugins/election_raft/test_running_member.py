@@ -64,6 +64,7 @@ def with_members(settings, *numbers):
     return evolve(settings, members=(*settings.members, *new))
 
 
+@pytest.mark.process
 async def test_holder_keeps_its_group_when_members_and_timing_change(tmp_path) -> None:
     async with Members(tmp_path, config(3, timing=CALM)).running() as members:
         holder = members.holder
@@ -79,6 +80,7 @@ async def test_holder_keeps_its_group_when_members_and_timing_change(tmp_path) -
         assert (members.holder, members.stands[holder].terms) == (holder, terms)
 
 
+@pytest.mark.process
 async def test_member_is_reopened_for_its_own_address_or_other_keys(tmp_path) -> None:
     async with Members(tmp_path, config(1)).running() as members:
         moved = (MemberConfig(name="n1", address=ip_address("127.0.0.9")),)
@@ -86,6 +88,7 @@ async def test_member_is_reopened_for_its_own_address_or_other_keys(tmp_path) ->
             assert not members.reconfigure["n1"](evolve(members.config, **change))
 
 
+@pytest.mark.process
 async def test_only_member_begins_to_listen_when_its_file_lists_more(tmp_path) -> None:
     async with Members(tmp_path, config(1)).running() as members:
         three = with_members(members.config, 2, 3)
@@ -117,6 +120,7 @@ async def test_doctor_names_the_refusal_that_the_daemon_met(tmp_path) -> None:
     assert "600 ms instead of 180" in finding.consequence
 
 
+@pytest.mark.process
 async def test_holder_knows_when_no_other_member_could_take_over(tmp_path) -> None:
     async with Members(tmp_path, config(3, timing=CALM)).running() as members:
         election = members.elections[members.holder]
@@ -129,6 +133,7 @@ async def test_holder_knows_when_no_other_member_could_take_over(tmp_path) -> No
         await until(lambda: election.status()["groups_without_spare"] == [])
 
 
+@pytest.mark.process
 async def test_members_pass_on_a_thousand_drained_backends(tmp_path) -> None:
     members, names = Members(tmp_path, config(3)), {f"10.0.{it // 250}.{it % 250}:80" for it in range(1000)}
     members.drained["n1"].change(names, is_drained=True)  # before the others are there
@@ -138,6 +143,7 @@ async def test_members_pass_on_a_thousand_drained_backends(tmp_path) -> None:
         await until(lambda: all(it.names == {"10.0.0.7:80"} for it in members.drained.values()))
 
 
+@pytest.mark.process
 async def test_locate_names_the_file_where_that_lists_the_members(tmp_path) -> None:
     async with Members(tmp_path, config(1)).running() as members:
         with pytest.raises(ElectionError, match="write the new addresses there"):

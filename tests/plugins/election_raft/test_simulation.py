@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise import holder_side
@@ -38,12 +39,11 @@ from .weather import Machine, Weather, draw_weather
 pytestmark = pytest.mark.computing
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "48"))
-CHUNKS = 8
 
 
-@pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_invariants_hold_in_every_schedule(chunk: int) -> None:
-    assert [str(violation) for violation in failures(range(chunk, SEEDS, CHUNKS))] == []
+@pytest.mark.parametrize("seed", two_quick(range(SEEDS)))
+def test_invariants_hold_in_every_schedule(seed: int) -> None:
+    assert [str(violation) for violation in failures(range(seed, seed + 1))] == []
 
 
 def test_simulator_replays_a_schedule() -> None:

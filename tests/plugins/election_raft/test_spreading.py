@@ -37,6 +37,7 @@ def held_by(first: LiveMember) -> Placer:
     return placer
 
 
+@pytest.mark.computing
 def test_thousand_groups_are_spread_over_fifty_members() -> None:
     groups = {f"g{number}": 100 for number in range(1000)}
     stands = [stand(f"n{number}", groups) for number in range(50)]

@@ -176,6 +176,7 @@ def interrupted(storage: Storage) -> tuple[bytes, int, int]:
     return storage.path.read_bytes(), start, end_of(storage)
 
 
+@pytest.mark.process
 def test_save_that_was_interrupted_at_any_byte_is_cut_off(used: Storage) -> None:
     """Scenario A 19: the process was killed while the system copied; the save was never confirmed."""
     whole, start, end = interrupted(used)
@@ -261,6 +262,7 @@ def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypat
     assert steps == ["file", "rename", "folder", "data"]
 
 
+@pytest.mark.computing
 def test_file_with_any_byte_changed_is_refused(used: Storage) -> None:
     """Scenario A 20: in any block, the last one as well, whose saving was reported."""
     text, end = used.path.read_bytes(), end_of(used)

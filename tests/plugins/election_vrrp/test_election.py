@@ -268,6 +268,7 @@ async def test_bad_packets_are_counted_logged_once_and_cost_no_lease(tmp_path, c
         assert first.problems() == []
 
 
+@pytest.mark.computing
 async def test_random_packets_crash_nothing(tmp_path) -> None:
     rng = Random(36)
     async with open_segment(tmp_path) as segment:

@@ -57,6 +57,7 @@ def log(tmp_path):
     return Log(tmp_path / "log")
 
 
+@pytest.mark.process
 async def test_command_has_no_privileges_and_default_signals(log):
     before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # as in the control process
     try:
@@ -69,11 +70,13 @@ async def test_command_has_no_privileges_and_default_signals(log):
     assert status["NoNewPrivs"] == "1"
 
 
+@pytest.mark.process
 async def test_words_reach_the_command_as_they_are(log):
     await run_command([*log.command("$1|$SECRET"), "$(id); *"], {}, 30)
     assert log.lines == ["$(id); *|"]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -89,6 +92,7 @@ async def test_failure_says_why(words, message):
     assert str(caught.value) == message
 
 
+@pytest.mark.process
 async def test_flood_of_output_is_cut_by_the_timeout():
     began = time.process_time()
     with pytest.raises(CommandError, match=r"yes did not end within 0\.3 s"):
@@ -103,6 +107,7 @@ def is_running(pid):
         return False
 
 
+@pytest.mark.process
 async def test_cancellation_kills_the_children_too(log):
     with fail_after(30):
         async with create_task_group() as tg:
@@ -112,6 +117,7 @@ async def test_cancellation_kills_the_children_too(log):
         await until(lambda: not is_running(log.lines[0]))
 
 
+@pytest.mark.process
 async def test_command_ends_while_its_child_keeps_the_pipe(log):
     await run_command(["sh", "-c", f"sleep 60 & echo $! > {log.path}"], {}, 30)
     assert is_running(log.lines[0])
@@ -166,6 +172,7 @@ def test_bad_keys_are_refused(provider, keys, problem):
         config(provider, **keys)
 
 
+@pytest.mark.process
 async def test_exec_check_keeps_the_contract(script, tmp_path):
     def doing(text):
         async def change():
@@ -185,6 +192,7 @@ def change(event, **state):
     return Change(event=event, group="web", state=GroupState(addresses=("192.0.2.1", "::2"), **state), at=0)
 
 
+@pytest.mark.process
 async def test_hook_gets_the_facts_in_its_environment(log, tmp_path):
     facts = "$KUBEVIP_EVENT $KUBEVIP_GROUP $KUBEVIP_ADDRESSES $KUBEVIP_NODE $KUBEVIP_HOLDER $KUBEVIP_REASON $OWN"
     keys = {"onLost": log.command("first", "false"), "command": log.command(facts), "environment": {"OWN": "x"}}
@@ -193,6 +201,7 @@ async def test_hook_gets_the_facts_in_its_environment(log, tmp_path):
     assert log.lines == ["first", "lost web 192.0.2.1 ::2 n1 n2 ill x"]
 
 
+@pytest.mark.process
 async def test_script_of_keepalived_runs_for_each_new_state(log, tmp_path):
     hooks = Hooks(config(OBSERVER, command=log.command("$*"), arguments="keepalived"), make_host(tmp_path))
     await hooks.deliver(change("started"))
@@ -203,6 +212,7 @@ async def test_script_of_keepalived_runs_for_each_new_state(log, tmp_path):
     assert log.lines == [f"INSTANCE web {it}" for it in ("BACKUP 100", "MASTER 100", "FAULT 0", "STOP 100")]
 
 
+@pytest.mark.process
 async def test_service_that_a_fault_stopped_is_started_again(log, tmp_path):
     keys = {f"on{state}": log.command(state) for state in ("Master", "Backup", "Fault")}
     hooks = Hooks(config(OBSERVER, **keys), make_host(tmp_path))
@@ -212,12 +222,14 @@ async def test_service_that_a_fault_stopped_is_started_again(log, tmp_path):
     assert log.lines == ["Backup", "Fault", "Backup", "Master"]
 
 
+@pytest.mark.process
 async def test_script_gets_the_priority_of_vrrp_and_the_name_of_its_instance(log, tmp_path):
     keys = {"command": log.command("$*"), "arguments": "keepalived", "calledAs": "VI_1"}
     await Hooks(config(OBSERVER, **keys), make_host(tmp_path)).deliver(change("started", priority=102))
     assert log.lines == ["INSTANCE VI_1 BACKUP 102"]
 
 
+@pytest.mark.process
 async def test_late_command_goes_on_beside_the_next(log, tmp_path):
     late = log.command("began", f"until grep -q next {log.path}; do sleep 0.05; done; echo ended >> {log.path}")
     keys = {"onStarted": late, "onGained": log.command("next"), "timeout": "100ms", "whenLate": "continue"}
@@ -239,6 +251,7 @@ def announcer(log, host, before="true"):
     return ANNOUNCER.open(config(ANNOUNCER, **keys), host)
 
 
+@pytest.mark.process
 async def test_addresses_of_a_group_share_each_command(log, tmp_path):
     async with announcer(log, make_host(tmp_path)) as commands, AsyncExitStack() as prepared:
         for vip in VIPS:
@@ -252,6 +265,7 @@ async def test_addresses_of_a_group_share_each_command(log, tmp_path):
         assert log.lines == ["after", "before db", "after"]
 
 
+@pytest.mark.process
 async def test_exec_keeps_the_duties_of_an_announcer(log, tmp_path):
     """The kit also enters it in a tenure that is over, where `before` must not mount a disk."""
 
@@ -263,6 +277,7 @@ async def test_exec_keeps_the_duties_of_an_announcer(log, tmp_path):
     await check_announcer(lambda: announcer(log, make_host(tmp_path)), VIPS[0], wire, **patient)
 
 
+@pytest.mark.process
 async def test_failed_before_refuses_the_address_and_cleans_up(log, tmp_path):
     async with announcer(log, make_host(tmp_path), "echo busy; false") as commands:
         with pytest.raises(AnnounceError, match="group db: before: sh exited with status 1: busy"):
@@ -270,6 +285,7 @@ async def test_failed_before_refuses_the_address_and_cleans_up(log, tmp_path):
     assert log.lines == ["before db", "after"]
 
 
+@pytest.mark.process
 async def test_upgrade_runs_no_command_of_the_announcer(log, tmp_path):
     host = make_host(tmp_path)
     async with announcer(log, host) as old, old.announce(VIPS[0], make_tenure(), print), old.hand_over(8) as describe:

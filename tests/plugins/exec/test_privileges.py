@@ -72,6 +72,7 @@ def test_check_names_the_line_and_is_content_with_it(provider, key):
     assert provider.describe(config(provider, **keys, privileged=True), OUTLOOK).problems == ()
 
 
+@pytest.mark.process
 @as_root
 @pytest.mark.anyio
 async def test_failure_names_the_line_that_makes_it_work(tmp_path):
@@ -105,11 +106,13 @@ def start_outside(words, environment):
     return runner
 
 
+@pytest.mark.process
 def test_outside_runner_passes_words_output_and_status():
     with start_outside(["sh", "-c", 'echo "$0 $A"; exit 3', "${B} %i"], {"A": "a\nb"}) as runner:
         assert (runner.stdout.read(), runner.wait(30)) == ("${B} %i a\nb\n", 3)
 
 
+@pytest.mark.process
 def test_outside_runner_refuses_an_unsafe_program(tmp_path):
     script = write_script(tmp_path, "true")
     os.chmod(script, 0o777)
@@ -118,6 +121,7 @@ def test_outside_runner_refuses_an_unsafe_program(tmp_path):
         assert runner.wait(30) == 126
 
 
+@pytest.mark.process
 def test_outside_runner_kills_all_when_the_daemon_is_gone():
     with start_outside(["sh", "-c", "sleep 100 & echo $!; wait"], {}) as runner:
         state = Path(f"/proc/{int(runner.stdout.readline())}/stat")

@@ -414,6 +414,7 @@ def test_no_line_is_dropped_in_silence(name) -> None:
         assert number + 2 in {it.line for it in remarks}, lines[number]
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])
 def test_spoilt_files_crash_nothing(name) -> None:
     rng, words = Random(36), re.findall(r"\S+|\n", (FILES / name).read_text() + (FILES / "conf.d/dns.conf").read_text())

@@ -59,6 +59,7 @@ def outcome(prepare_lock_subject, tmp_path):
     return run
 
 
+@pytest.mark.timed
 @pytest.mark.netns
 def test_chaos_passes_when_every_death_is_cleaned_up(outcome) -> None:
     """Each fault has a round of its own: on a busy machine a start takes so long that all three would be down."""

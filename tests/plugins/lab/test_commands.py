@@ -126,6 +126,7 @@ def test_up_refuses_an_unknown_host(lab: Callable[..., int]) -> None:
         lab("up", "--host", "n7")
 
 
+@pytest.mark.process
 def test_lab_leaves_no_directory_when_the_machine_refuses(
     lab: Callable[..., int], temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

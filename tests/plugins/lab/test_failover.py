@@ -69,6 +69,7 @@ def arena(prepare_lock_subject: Callable[[Network, Plan, Path], Subject], tmp_pa
     return Arena(prepare_lock_subject, tmp_path)
 
 
+@pytest.mark.timed
 @pytest.mark.netns
 def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> None:
     stopped, killed = arena.rounds("term", "kill", keep_open=20)
@@ -85,6 +86,7 @@ def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> Non
     assert (killed.kept_open, killed.ended) == (20, 0)  # its web server lives on, without the address
 
 
+@pytest.mark.timed
 @pytest.mark.netns
 @pytest.mark.parametrize("interval", [0.001, 0.01])
 def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena) -> None:
@@ -129,6 +131,7 @@ def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena
         assert asked_after < 0.2  # probes pass again, and the prober hides no delay of its own
 
 
+@pytest.mark.timed
 @pytest.mark.netns
 def test_answer_has_the_time_of_its_arrival(arena: Arena) -> None:
     interval = 0.2  # a prober reads answers when it asks again
@@ -191,6 +194,7 @@ def test_lab_says_what_is_missing_when_nodes_are_not_ready(arena: Arena) -> None
         call(body)
 
 
+@pytest.mark.process
 def test_lab_says_when_it_is_behind_with_reading_answers() -> None:
     nobody: Any = None
     watch = Watch(client=nobody, address=VIP, port=80, interval=0.001)

@@ -59,6 +59,18 @@ def test_two_nodes_never_hold_an_address_under_random_faults(tmp_path: Path) -> 
     assert list(tmp_path.iterdir()) == [picture]
 
 
+@pytest.mark.quick
+def test_address_fails_over_when_its_holder_loses_power(tmp_path: Path) -> None:
+    """The timing is relaxed, because `make test` keeps all CPUs busy."""
+    arguments = ("--fault", "poweroff", "--rounds", "1", "--timing", "relaxed", "--interval", "20ms")
+    done = lab("failover", *arguments, "--json", directory=tmp_path)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    (failover,) = json.loads(done.stdout)["rounds"]
+    assert failover["holder_after"] not in (failover["holder_before"], None)
+    assert failover["two_holders_ms"] == 0
+
+
 def test_kubevip_moves_the_address_when_told_to(tmp_path: Path) -> None:
     done = lab("failover", "--fault", "move", "--rounds", "2", "--interval", "5ms", "--json", directory=tmp_path)
 
@@ -117,6 +129,7 @@ def test_idle_serves_services_of_a_cluster(tmp_path: Path) -> None:
     assert [f"announced vip=10.78.0.{last} " in said for last in (1, 2, 3)] == [True, True, True]
 
 
+@pytest.mark.timed
 def test_load_counts_requests_and_losses(tmp_path: Path) -> None:
     done = lab("load", "--seconds", "3", "--json", directory=tmp_path)
 

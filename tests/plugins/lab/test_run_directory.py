@@ -44,6 +44,7 @@ def test_kept_run_directory_stays_until_the_next_run() -> None:
         assert second.exists()
 
 
+@pytest.mark.process
 def test_run_directory_of_a_crash_is_removed_by_the_next_run() -> None:
     script = (
         "import os; from kubevip_lab._commands.run import run_directory as d\n"

@@ -143,6 +143,7 @@ def refuse(refused: int, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kernel, "unshare", unshare)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("refused", "step"),
     [
@@ -161,6 +162,7 @@ def test_refusal_names_the_step_and_the_remedy(refused: int, step: str, monkeypa
     assert "remedies:" in message
 
 
+@pytest.mark.process
 def test_sandbox_refuses_a_kernel_without_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
     refuse(kernel.CLONE_NEWNET, errno.EINVAL, monkeypatch)
 

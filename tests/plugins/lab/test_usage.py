@@ -28,6 +28,7 @@ def test_private_memory_is_a_part_of_resident_memory() -> None:
     assert 0 < here.private_bytes <= here.proportional_bytes <= here.resident_bytes
 
 
+@pytest.mark.process
 def test_usage_raises_when_the_process_has_ended() -> None:
     with subprocess.Popen(["true"]) as process:
         process.wait()

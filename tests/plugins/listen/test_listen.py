@@ -110,6 +110,7 @@ def test_conflict_of_routers_names_the_fields_that_differ(read) -> None:
     assert (status, text.count(line)) == (1, 2)  # when it was heard, and in the summary
 
 
+@pytest.mark.computing
 def test_spoilt_frames_crash_nothing(read) -> None:
     rng, good = Random(36), [bytes(it) for it in (PROBE, PROBE6, answer(A), answer6(A), advert(A))]
     cut = [frame[: rng.choice((rng.randrange(14, len(frame)), 99))] for frame in good * 120]

@@ -219,6 +219,7 @@ def test_other_commands_point_to_manager(monkeypatch, tmp_path, capsys, text):
     assert "kubevip manager" in "".join(capsys.readouterr())
 
 
+@pytest.mark.process
 def test_installer_gets_a_pod_that_runs_manager():
     flags = ["--interface", "eth0", "--address", "192.0.2.100", "--controlplane", "--arp", "--leaderElection"]
     command = [sys.executable, "-m", "kubevip", "manifest", "pod", *flags, "--k8sConfigPath", "/etc/super.conf"]

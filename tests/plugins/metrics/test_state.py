@@ -204,6 +204,7 @@ def test_metrics_of_an_empty_status_can_be_read() -> None:
     assert samples(Metrics(), {"vips": [{}], "listeners": [{"backends": None}], "elections": [{"members": [{}]}]})
 
 
+@pytest.mark.computing
 def test_metrics_of_a_thousand_addresses_are_all_there() -> None:
     vips = [{**STATUS["vips"][0], "name": f"v{number}"} for number in range(1000)]
     text, content_type = Metrics().text({**STATUS, "vips": vips}, "application/openmetrics-text; version=1.0.0")

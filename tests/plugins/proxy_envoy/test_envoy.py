@@ -123,6 +123,7 @@ async def answered_by(port: int, *names: bytes) -> None:
     assert answers == {*names}
 
 
+@pytest.mark.process
 @may_drop_a_connection
 async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
     """Scenario 86: and a backend that ends is left out, and reported."""
@@ -153,6 +154,7 @@ async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
         assert reports[-1].backends[0].reason == "it failed its health check"
 
 
+@pytest.mark.process
 async def test_envoy_encrypts_on_both_sides(tmp_path: Path) -> None:
     authority, port, reports = Authority(tmp_path), free_port(), list[ListenerHealth]()
 
@@ -185,6 +187,7 @@ async def test_envoy_encrypts_on_both_sides(tmp_path: Path) -> None:
     await runner.cleanup()
 
 
+@pytest.mark.process
 @may_drop_a_connection
 async def test_envoy_is_started_again_when_it_is_killed(tmp_path: Path) -> None:
     port, reports = free_port(), list[ListenerHealth]()
@@ -207,6 +210,7 @@ async def test_missing_program_is_named(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.process
 async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path) -> None:
     authority, reports = Authority(tmp_path), list[ListenerHealth]()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
@@ -232,6 +236,7 @@ def test_http3_needs_tls():
         EnvoyOptions(http3=True)
 
 
+@pytest.mark.process
 @may_drop_a_connection
 async def test_envoy_may_read_a_listener_before_its_cluster(tmp_path: Path, monkeypatch) -> None:
     write, ports, held_back = Files.write, Admin.ports, []

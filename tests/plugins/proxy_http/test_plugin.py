@@ -39,17 +39,20 @@ def _plan(file: Path, text: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.process
 def test_plan_shows_the_original_example(tmp_path: Path) -> None:
     planned = _plan(tmp_path / "config.yaml", ORIGINAL)
     assert "6443/tcp on vip -> 192.168.0.70:6444 (worker)" in planned.stdout, planned.stderr
 
 
+@pytest.mark.process
 def test_plan_refuses_options_at_their_line(tmp_path: Path) -> None:
     planned = _plan(tmp_path / "config.yaml", ORIGINAL + "  http: {backendTls: {verify: false, caFile: /a}}\n")
     said = planned.stdout + planned.stderr
     assert "config.yaml:19: loadBalancers[0].http.backendTls.verify: false ignores caFile" in said
 
 
+@pytest.mark.process
 def test_plan_refuses_a_route_to_nowhere(tmp_path: Path) -> None:
     planned = _plan(tmp_path / "config.yaml", ORIGINAL + "  http: {routes: [{path: /a, backends: ['10.0.0.1:80']}]}\n")
     expected = "loadBalancers[0].http.routes[0].backends[0]: 10.0.0.1:80 is no backend of this load balancer"
@@ -63,6 +66,7 @@ def test_options_that_make_no_sense_are_named_at_once() -> None:
         BackendTls(key_file=Path("/a"))
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [

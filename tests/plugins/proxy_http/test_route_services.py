@@ -13,6 +13,7 @@ from tests.integration.traffic import backend
 from tests.libs.dataplane.test_edits import ONCE, open_rig
 from tests.plugins.proxy_http.authority import Authority
 from tests.plugins.proxy_http.bench import request_for
+from tests.waiting import until
 
 from kubevip import Backend, Section, structure
 from kubevip.errors import ConfigError
@@ -151,6 +152,7 @@ async def get(rig, path="/shop", method="GET", body=None, context=None, **fields
     return await to_thread.run_sync(ask)
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_routes_answer_by_themselves(tmp_path):
     (page := tmp_path / "503.html").write_text("<p>Gleich zurück</p>")
@@ -172,6 +174,7 @@ async def test_routes_answer_by_themselves(tmp_path):
         assert ((await get(rig, "/ping"))[2]["X-Site"], rig.problem) == ("shop", "")
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_cookies_keep_a_browser_on_each_route(tmp_path):
     """Also at a backend that is drained, which gets no other client."""
@@ -185,17 +188,18 @@ async def test_cookies_keep_a_browser_on_each_route(tmp_path):
             return name
 
         async with serving(rig, *backends, check=ONCE, cookieAffinity="server", routes=routes) as served:
-            await rig.until(lambda: len(rig.checks), 4)
+            await until(lambda: len(rig.checks), 4)
             own = {await browse(path) for path in ("/shop", "/shop/api") * 4}
             assert len(own) == 2
             names = ("web1", "web2", "api1", "api2")
             served.set_backends(
                 [evolve(it, weight=int(name not in own)) for it, name in zip(backends, names, strict=True)]
             )
-            await rig.until(rig.who, {"web1", "web2"} - own)
+            await until(rig.who, {"web1", "web2"} - own)
             assert {await browse(path) for path in ("/shop", "/shop/api") * 4} == own
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_route_has_its_own_check_tls_and_line(tmp_path):
     authority = Authority(tmp_path)
@@ -217,9 +221,10 @@ async def test_route_has_its_own_check_tls_and_line(tmp_path):
                     it.name: (it.backends_up, it.backends, sum(it.requests.by_class)) for it in rig.reports[-1].routes
                 }
 
-            await rig.until(lines, {"api": (1, 1, 1), "dead.test/": (0, 1, 1), "default": (1, 1, 1)})
+            await until(lines, {"api": (1, 1, 1), "dead.test/": (0, 1, 1), "default": (1, 1, 1)})
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_route_has_its_own_timeout_and_fields(tmp_path):
     def answer(head):
@@ -259,15 +264,17 @@ def test_replaced_prefix_is_changed_back_in_location(prefix, location, restored)
     assert route.restore_location(head % location, b"shop.test", b"") == head % restored
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_only_the_first_backup_steps_in_if_told_so(tmp_path):
     async with open_rig(HTTP, tmp_path) as rig:
         main, *backups = rig.backend("main", passes=()), rig.backend("one"), rig.backend("two")
         async with serving(rig, main, *(evolve(it, is_backup=True) for it in backups), check=ONCE, backups="first"):
-            await rig.until(lambda: len(rig.checks), 3)
+            await until(lambda: len(rig.checks), 3)
             assert await rig.who() == {"one"}
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_folder_version_and_ciphers_apply_to_clients(tmp_path):
     authority, folder = Authority(tmp_path), tmp_path / "certificates"
@@ -296,13 +303,14 @@ async def test_folder_version_and_ciphers_apply_to_clients(tmp_path):
         async with serving(rig, tls={"certificateFolder": str(folder), "ciphers": cipher}):
             assert (await shake("a.test", ssl.TLSVersion.TLSv1_2), await shake("b.test")) == (cipher, "")
             (folder / "b.pem").write_text(authority.issue("b.test").read_text())
-            await rig.until(lambda: shake("b.test"), await shake("a.test"))
+            await until(lambda: shake("b.test"), await shake("a.test"))
         (folder / "0.pem").write_text("broken")
         async with serving(rig, tls={"certificateFolder": str(folder), "leastVersion": "1.3"}):
             assert (bool(await shake("b.test")), await shake("b.test", ssl.TLSVersion.TLSv1_2)) == (True, "")
-            await rig.until(lambda: "0.pem cannot be used" in rig.reports[-1].warning)
+            await until(lambda: "0.pem cannot be used" in rig.reports[-1].warning)
 
 
+@pytest.mark.process
 @pytest.mark.anyio
 async def test_early_answer_reaches_an_upload_by_tls(tmp_path):
     authority = Authority(tmp_path)

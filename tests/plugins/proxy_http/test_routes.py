@@ -171,6 +171,7 @@ def test_source_ranges_believe_no_untrusted_client(make_bench):
     assert own_answer(bench, forged).startswith(b"HTTP/1.1 403 ")
 
 
+@pytest.mark.process
 def test_pipelined_requests_are_read_as_they_are_answered(make_bench):
     """The proxy answers these at once, so nothing else would stop it from reading all that the client sends."""
     bench, count = make_bench(0, redirect_to_https=True), 1500

@@ -106,6 +106,7 @@ def test_plan_refuses_a_balancer_of_itself() -> None:
     assert problem.message == "192.168.0.75:6443 is this load balancer itself: name what it balances"
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [

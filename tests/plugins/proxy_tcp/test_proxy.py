@@ -22,7 +22,7 @@ from .whole_proxy import Reports, _backend, _connect, _is_reset, _is_served, _li
 from .whole_proxy import proxy as proxy
 from .whole_proxy import server as server
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 async def test_proxy_listens_while_it_is_entered(proxy: Proxy, server: Server) -> None:

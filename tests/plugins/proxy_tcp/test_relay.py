@@ -312,6 +312,7 @@ def test_relay_resets_idle_connections_only(make_bench: Make) -> None:
     assert bench.read(at_busy, 1) == b"y"
 
 
+@pytest.mark.process
 def test_relay_keeps_a_quiet_connection_until_its_timeout(make_bench: Make) -> None:
     """Scenario 94."""
     server = Server()

@@ -23,7 +23,7 @@ from .whole_proxy import Reports, _connect, _has_ended, _is_served, _listener, _
 from .whole_proxy import proxy as proxy
 from .whole_proxy import server as server
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 @asynccontextmanager

@@ -40,7 +40,7 @@ from .whole_proxy import (
 from .whole_proxy import proxy as proxy
 from .whole_proxy import server as server
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 async def test_clients_wait_while_a_killed_worker_is_replaced(proxy: Proxy, server: Server) -> None:

@@ -38,6 +38,7 @@ def places_in(value: object, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]
     return [path] * bool(path) + [found for step, it in inner for found in places_in(it, (*path, step))]
 
 
+@pytest.mark.computing
 @given(st.data())
 def test_reader_accepts_or_refuses_any_file(data: st.DataObject) -> None:
     document = copy.deepcopy(data.draw(st.sampled_from(SAMPLES)))
@@ -58,6 +59,7 @@ def test_reader_accepts_or_refuses_any_file(data: st.DataObject) -> None:
         assert all(str(problem).startswith("c.yaml:") for problem in found.problems)
 
 
+@pytest.mark.computing
 @given(
     st.dictionaries(
         st.sampled_from(["vip_address", "vip_peers", "vip_localpeer", "lb_port", "lb_backends", "vip_arp"]),

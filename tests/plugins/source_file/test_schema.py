@@ -51,6 +51,7 @@ def validator():
     return Draft7Validator(json.loads(schema()))
 
 
+@pytest.mark.computing
 def test_sample_prints_a_valid_schema(capsys):
     assert main(["sample", "schema"]) == 0
     printed = json.loads(capsys.readouterr().out)

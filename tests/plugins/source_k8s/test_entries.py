@@ -162,6 +162,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.computing
 @given(
     st.lists(
         st.dictionaries(st.sampled_from(["vip", "port", "type", "uid", "serviceName"]), _JSON, max_size=5) | _JSON,

@@ -98,6 +98,7 @@ def held(node: Following) -> list[str]:
     return sorted(node.addresses) if node.published.value else []
 
 
+@pytest.mark.computing
 async def test_rolling_update_never_has_two_holders(cluster: FakeCluster, tmp_path: Path) -> None:
     old = [OldPod(cluster, tmp_path, f"n{number}") for number in (1, 2, 3)]
     new = list[Following]()
@@ -135,6 +136,7 @@ async def test_node_leaves_the_lease_to_others_until_it_takes_part(cluster: Fake
         await until(lambda: SHARED in held(node), seconds=5)
 
 
+@pytest.mark.computing
 async def test_old_pod_never_holds_again(cluster: FakeCluster, tmp_path: Path) -> None:
     """An old Pod that lost its node comes back a day later."""
     async with new_pod(cluster) as node, create_task_group() as tg:
@@ -178,6 +180,7 @@ async def test_node_says_so_when_it_may_not_read_the_lease(cluster: FakeCluster)
         assert "plndr-svcs-lock cannot be taken over: " in node.source.status()["problems"][0]
 
 
+@pytest.mark.computing
 async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeCluster, tmp_path: Path) -> None:
     """The address had a Lease of its own, which another node with an endpoint still holds."""
     old = OldPod(cluster, tmp_path, "n2", group=LOCAL)
@@ -193,6 +196,7 @@ async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeClus
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.computing
 async def test_deleted_lease_is_taken_again_at_once(cluster: FakeCluster) -> None:
     """An administrator deletes the Lease while the nodes hold its addresses."""
     async with new_pod(cluster) as node:
@@ -203,6 +207,7 @@ async def test_deleted_lease_is_taken_again_at_once(cluster: FakeCluster) -> Non
         assert cluster.get(LEASES, "kube-system", "plndr-svcs-lock")["spec"]["holderIdentity"] == RAFT_HOLDER
 
 
+@pytest.mark.computing
 @pytest.mark.parametrize("group", ["services", LOCAL])
 async def test_elector_gets_the_lease_after_the_last_node(cluster, tmp_path, group):
     """The API is away for an hour, and one node stops; the elector has to wait through both."""
@@ -305,6 +310,7 @@ async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Foll
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.computing
 async def test_node_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
     async with remembering(cluster, tmp_path) as node:
         await until(lambda: SHARED in held(node), seconds=60)

@@ -271,6 +271,7 @@ async def test_source_publishes_nothing_for_an_irrelevant_change(cluster: FakeCl
         assert len(running.published.value) == 1
 
 
+@pytest.mark.computing
 async def test_source_publishes_a_thousand_changes_together(cluster: FakeCluster) -> None:
     async with following(cluster) as running:
         await running.until_addresses()

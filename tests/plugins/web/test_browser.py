@@ -19,7 +19,12 @@ from kubevip_web import _site
 from kubevip_web._facts.history import History
 from kubevip_web._site import Site
 
-pytestmark = [pytest.mark.anyio, on_asyncio, pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed")]
+pytestmark = [
+    pytest.mark.anyio,
+    on_asyncio,
+    pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed"),
+    pytest.mark.process,
+]
 
 #: All texts whose contrast to their background is below 4.5 (WCAG 2.2, 1.4.3), with that contrast.
 TOO_FAINT = """

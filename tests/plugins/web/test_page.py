@@ -95,6 +95,7 @@ def test_page_of_an_empty_status_is_whole() -> None:
     assert "All is well" in Text(shown({})).text
 
 
+@pytest.mark.computing
 def test_page_has_a_bound_however_many_rows_there_are() -> None:
     many = range(3000)
     said = status(vips=[vip(number, None) for number in many], listeners=[listener(n, [backend(**DOWN)]) for n in many])

@@ -141,6 +141,7 @@ async def test_page_answers_odd_requests() -> None:
         assert "0 of 1 fit the filter" in text
 
 
+@pytest.mark.process
 async def test_page_asks_the_status_rarely_however_many_look(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[None] = []
 

@@ -49,6 +49,7 @@ def webhook(server, tmp_path, monkeypatch):
     return make
 
 
+@pytest.mark.process
 async def test_webhook_posts_the_facts_with_its_token(server, webhook, tmp_path):
     (tmp_path / "token").write_text("t0ken\n")
     await webhook(tokenFile=str(tmp_path / "token")).deliver(GAINED)
@@ -71,12 +72,14 @@ async def test_webhook_skips_other_events(server, webhook):
     assert server.got == []
 
 
+@pytest.mark.process
 async def test_webhook_tries_again_while_the_server_is_busy(server, webhook):
     server.statuses = [503, 429, 204]
     await webhook().deliver(GAINED)
     assert len(server.got) == 3
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("status", [307, 404])
 async def test_webhook_gives_up_at_a_refusal_or_redirect(server, webhook, status):
     server.statuses = [status]
@@ -85,6 +88,7 @@ async def test_webhook_gives_up_at_a_refusal_or_redirect(server, webhook, status
     assert len(server.got) == 1
 
 
+@pytest.mark.process
 async def test_failure_names_its_cause_and_not_the_path(webhook):
     with pytest.raises(DeliveryError, match=r"^127\.0\.0\.1:\d+: Connection refused$"):
         await webhook(url=f"http://127.0.0.1:{free_port()}/secret").deliver(GAINED)

@@ -1,0 +1,148 @@
+"""Divides the tests into stages, so that tests with deadlines never run beside tests that keep a CPU busy.
+
+`--stage NAME` selects the tests of one stage. `make test` runs the stage `quick`, and `make test-all` runs all stages,
+one after another. The markers of a test decide its stage: see `find_stage`, and "Tests" in CONTRIBUTING.md.
+"""
+
+import os
+import sys
+
+import pytest
+from hypothesis import HealthCheck, is_hypothesis_test, settings
+
+CPUS = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+
+WORKERS = {
+    "quick": CPUS,
+    "computing": CPUS,
+    "packaging": CPUS,
+    "realtime": 3 * CPUS,  # these tests mostly wait
+    "timed": 0,  # one test at a time, in pytest's own process
+}
+"""The stages in their order, and how many tests of each run at a time."""
+
+REAL_TIME_MARKERS = {"process", "slow", "netns", "apiserver", "etcd", "kubectl", "kubeproxy"}
+STAGE_MARKERS = {"quick", "timed", "packaging", "computing", *REAL_TIME_MARKERS}
+
+#: The audit events by which Python starts a process.
+_STARTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
+
+_left_out = pytest.StashKey[int]()
+
+
+def find_stage(item):
+    """Return the stage of a test. The first rule that applies decides."""
+    markers = _markers(item)
+    is_on_trio = hasattr(item, "callspec") and "trio" in item.callspec.params.values()
+    if "quick" in markers and not is_on_trio:
+        return "quick"
+    if "timed" in markers:
+        return "timed"
+    if "packaging" in markers:
+        return "packaging"
+    if markers & REAL_TIME_MARKERS:
+        return "realtime"
+    if "computing" in markers or is_on_trio:
+        return "computing"
+    return "quick"
+
+
+def is_selected(item, stage):
+    """Return whether a stage runs a test. `computing` also repeats the quick Hypothesis tests, with random input."""
+    own = find_stage(item)
+    return own == stage or (own == "quick" and stage == "computing" and is_hypothesis_test(item.obj))
+
+
+def two_quick(seeds):
+    """Return the seeds of a simulation as parameters, of which `make test` runs the first two."""
+    return [
+        pytest.param(seed, marks=pytest.mark.quick if index < 2 else pytest.mark.computing)
+        for index, seed in enumerate(seeds)
+    ]
+
+
+def _markers(item):
+    return {marker.name for marker in item.iter_markers()}
+
+
+def pytest_addoption(parser):
+    parser.addoption("--stage", choices=WORKERS, help="run only the tests of this stage")
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers(config):
+    return WORKERS.get(config.getoption("stage"), CPUS)
+
+
+def pytest_configure(config):
+    # Time decides no test: a busy machine is not a bug.
+    settings.register_profile(
+        "kubevip",
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+        derandomize=config.getoption("stage") != "computing",
+        print_blob=True,
+    )
+    settings.load_profile("kubevip")
+    sys.addaudithook(_guard.audit)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    if (stage := config.getoption("stage")) is None:
+        return
+    others = [item for item in items if not is_selected(item, stage)]
+    items[:] = [item for item in items if is_selected(item, stage)]
+    config.hook.pytest_deselected(items=others)
+    config.stash[_left_out] = len(others)
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["left_out"] = len(others)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node):
+    if "left_out" in getattr(node, "workeroutput", {}):
+        node.config.stash[_left_out] = node.workeroutput["left_out"]
+
+
+def pytest_unconfigure(config):
+    """Say below pytest's summary what the quick stage did not run."""
+    if config.getoption("stage") == "quick" and _left_out in config.stash and not hasattr(config, "workerinput"):
+        reporter = config.pluginmanager.get_plugin("terminalreporter")
+        skipped = len(reporter.stats.get("skipped", ()))
+        reporter.write_line(
+            f"Skipped: {skipped} tests that cannot run here, and {config.stash[_left_out]} tests of other stages, "
+            "which `make test-all` runs."
+        )
+
+
+class _ProgramGuard:
+    """Fails a test that starts a program and has no marker, because it would make the quick stage slow."""
+
+    def __init__(self):
+        self.started = []
+
+    def audit(self, event, arguments):
+        if event in _STARTS:
+            self.started.append(arguments[1] if event == "subprocess.Popen" else event)
+
+    def check(self, item):
+        if self.started and not _markers(item) & STAGE_MARKERS:
+            pytest.fail(
+                f"this test starts a program ({self.started[0]}): mark it with @pytest.mark.process", pytrace=False
+            )
+
+
+_guard = _ProgramGuard()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup():
+    _guard.started.clear()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    result = yield
+    _guard.check(item)
+    return result

@@ -1,0 +1,70 @@
+"""`make test-all` runs every test once, and a test cannot slow down `make test` by starting a program."""
+
+import re
+import shlex
+import subprocess
+import sys
+from itertools import combinations
+
+import pytest
+from tests.checkout import ROOT
+from tests.stages import STAGE_MARKERS, WORKERS
+
+pytestmark = pytest.mark.process
+
+
+def run_pytest(folder, text, *arguments):
+    """Run pytest with this checkout's settings on a file of tests, and return its output."""
+    file = folder / "test_sample.py"
+    file.write_text(f"import subprocess, hypothesis, pytest\n{text}")
+    settings = ["-p", "tests.stages", "-o", f"cache_dir={folder}", "--config-file", ROOT / "pyproject.toml"]
+    command = [sys.executable, "-m", "pytest", *settings, file, *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+
+
+def list_stages_of_make():
+    """Return the stage of each pytest command of `make test-all`."""
+    command = ["make", "--dry-run", "test-all", "ARGS="]
+    printed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    commands = [shlex.split(line) for line in printed.splitlines() if " -m pytest " in line]
+    return [words[words.index("--stage") + 1] for words in commands]
+
+
+def test_stages_together_select_every_test_once(tmp_path):
+    choices = [it for count in range(3) for it in combinations(sorted(STAGE_MARKERS), count)]
+    text = ""
+    for number, markers in enumerate(choices):
+        text += "".join(f"@pytest.mark.{it}\n" for it in markers)
+        text += f"@pytest.mark.parametrize('backend', ['asyncio', 'trio'])\ndef test_{number}(backend): pass\n"
+    stages = list_stages_of_make()
+    listings = [run_pytest(tmp_path, text, "--stage", stage, "--collect-only", "--quiet") for stage in stages]
+    selected = re.findall(r"::(test_\S+)", "".join(listings))
+
+    assert stages == list(WORKERS)
+    assert sorted(selected) == sorted(f"test_{n}[{it}]" for n in range(len(choices)) for it in ("asyncio", "trio"))
+
+
+@pytest.mark.parametrize(("stage", "is_fixed"), [("quick", True), ("computing", False)])
+def test_hypothesis_input_is_fixed_only_in_the_quick_run(tmp_path, stage, is_fixed):
+    text = "@hypothesis.given(hypothesis.strategies.none())\n"
+    text += f"def test_input(value): assert hypothesis.settings().derandomize is {is_fixed}\n"
+    assert " 1 passed " in run_pytest(tmp_path, text, "--stage", stage)
+
+
+def test_unmarked_test_fails_when_it_starts_a_program(tmp_path):
+    text = "def test_unmarked(): subprocess.run(['true'])\n"
+    text += "@pytest.mark.process\ndef test_marked(): subprocess.run(['true'])\n"
+    output = run_pytest(tmp_path, text)
+
+    assert "this test starts a program (['true']): mark it with @pytest.mark.process" in output
+    assert " 1 failed, 1 passed " in output
+
+
+def test_last_line_counts_the_tests_that_did_not_run(tmp_path):
+    text = "def test_skipped(): pytest.skip()\n"
+    text += "@pytest.mark.slow\n@pytest.mark.parametrize('number', [1, 2])\ndef test_slow(number): pass\n"
+    output = run_pytest(tmp_path, text, "--stage", "quick", "--numprocesses", "1")
+
+    assert output.splitlines()[-1] == (
+        "Skipped: 1 tests that cannot run here, and 2 tests of other stages, which `make test-all` runs."
+    )
