@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kubevip.testing import free_port
 from kubevip_dataplane._control.port_owner import ListeningSocket, find_holder, parse_sockets
 
 pytestmark = pytest.mark.skipif(sys.byteorder != "little", reason="the sample is little endian")
@@ -58,9 +59,7 @@ def test_holder_finds_sockets_in_the_way(holder: str, wanted: str | None, is_in_
 
 
 def test_holder_finds_nobody_at_a_free_port() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    assert find_holder(ip_address("127.0.0.1"), port) == ""
+    assert find_holder(ip_address("127.0.0.1"), free_port()) == ""
 
 
 def test_holder_finds_this_process() -> None:

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import secrets
 import socket
+from collections import deque
 from contextlib import ExitStack
 
 #: Below the ports that the kernel gives to outgoing connections and to binds of port 0 (ip_local_port_range): another
 #: test may get one of these right after it was found free.
 _PORTS = range(12_000, 32_000)
 
+#: A port that was returned looks free until its server listens.
+_returned: deque[int] = deque(maxlen=len(_PORTS) // 4)
+
 
 def free_port(*addresses: str) -> int:
-    """Return a TCP port that is free now at all `addresses` (none: 127.0.0.1)."""
+    """Return a TCP port that is free now at all `addresses` (none: 127.0.0.1), and that no recent call returned."""
     while True:
         port = secrets.choice(_PORTS)
+        if port in _returned:
+            continue
         with ExitStack() as stack:
             try:
                 for address in addresses or ("127.0.0.1",):
@@ -22,4 +28,5 @@ def free_port(*addresses: str) -> int:
                     stack.enter_context(socket.create_server((address, port), family=family))
             except OSError:
                 continue
+        _returned.append(port)
         return port

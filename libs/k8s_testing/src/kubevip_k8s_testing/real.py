@@ -15,13 +15,13 @@ import ssl
 import subprocess
 import time
 import urllib.request
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
-from socket import socket
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
+from kubevip.testing import free_port
 from kubevip_k8s_testing._serving.certificates import Authority, write_kubeconfig
 
 if TYPE_CHECKING:
@@ -90,9 +90,10 @@ def run_real_server(
     etcd, server = find_program("etcd"), find_program("kube-apiserver")
     if etcd is None or server is None:
         raise FileNotFoundError(f"no {' and no '.join(missing_programs())}")
-    client_port, peer_port, free_port = _free_ports(3)
-    url = f"https://{address}:{port or free_port}"
-    store, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
+    port = port or free_port()
+    url = f"https://{address}:{port}"
+    store = f"http://127.0.0.1:{free_port()}"
+    peer = f"http://127.0.0.1:{free_port()}"
     authority = Authority()
     authority.server_context(directory, [address, *names])
     public, private = authority.server()
@@ -107,7 +108,7 @@ def run_real_server(
         *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"),
     ]
     server_arguments = [
-        *(str(server), f"--bind-address={address}", f"--secure-port={port or free_port}", f"--etcd-servers={store}"),
+        *(str(server), f"--bind-address={address}", f"--secure-port={port}", f"--etcd-servers={store}"),
         *(f"--tls-cert-file={directory / 'server.crt'}", f"--tls-private-key-file={directory / 'server.key'}"),
         *(f"--token-auth-file={directory / 'tokens.csv'}", "--authorization-mode=RBAC"),
         *(f"--advertise-address={_LOOPBACK if address == _ANY else address}", f"--service-account-issuer={url}"),
@@ -143,14 +144,6 @@ def _ask_etcd(url: str, body: object) -> Any:
 def _version(server: Path) -> str:
     said = subprocess.run([str(server), "--version"], capture_output=True, text=True, check=True, timeout=START_SECONDS)
     return said.stdout.split()[-1]
-
-
-def _free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(closing(socket())) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
 
 
 @contextmanager
