@@ -67,7 +67,8 @@ class Cluster:
         self._blocked: set[tuple[str, str]] = set()
         self.invariants = Invariants(self)
         self.groups = tuple(f"g{number + 1}" for number in range(self.weather.groups))
-        self.has_good_network = self._has_wiped = False
+        self.has_good_network = False
+        self._wiped: Machine | None = None  # the machine that has lost its disk
         self._alone_at = -math.inf  # when a member was last the only one: others may have to wait for its long lease
         self._gains = 0  # how often a machine got other holdings
         names = [f"n{number + 1}" for number in range(self.weather.members)]
@@ -103,6 +104,7 @@ class Cluster:
     def start(self, machine: Machine) -> None:
         if machine.node is not None or machine.is_lost:
             return
+        machine.run += 1
         machine.incarnation += 1
         machine.is_syncing = False
         machine.queue.clear()
@@ -124,16 +126,16 @@ class Cluster:
         if self._prepare is not None:
             self._prepare(machine.node)
         self._note(machine, "starts with %s", machine.disk.hard_state)
-        self.do(machine, self._become(machine))
+        self.do(machine, self.offers_of(machine))
         for name in self.machines:
             if name != machine.name:
-                self.at(self.now + self._delay(), partial(self._greet, machine, machine.incarnation, name, 0))
+                self.at(self.now + self._delay(), partial(self._greet, machine, machine.run, name, 0))
 
     def _options_of(self, machine: Machine) -> dict[str, Any]:
         """Return the further arguments of a node: its members."""
         return {"members": tuple(self.machines)}
 
-    def _become(self, machine: Machine) -> Callable[[Node, float], Ready]:
+    def offers_of(self, machine: Machine) -> Callable[[Node, float], Ready]:
         offers = tuple(Offer(group=group, fitness=machine.fitness) for group in self.groups if not machine.is_bystander)
         return lambda node, now: node.offer(offers, now, promise_seconds=machine.promise_seconds)
 
@@ -178,7 +180,7 @@ class Cluster:
             self._emit(machine, ready.messages)
             return
         if not self._syncs:  # as if it were saved: the disk has it later, and only if the process lives on
-            self.at(self.now + 1.0, partial(self._write, machine, machine.incarnation, ready))
+            self.at(self.now + 1.0, partial(self._write, machine, machine.run, ready))
             self._report_saved(machine, ready)
             return
         if machine.is_syncing:
@@ -186,19 +188,19 @@ class Cluster:
         machine.is_syncing = True
         seconds = self.rng.choice(self.weather.disk) + max(machine.stalls_until - self.now, 0.0)
         if self.rng.random() < 0.3:  # it may be on disk although the node does not know yet
-            self.at(self.now + seconds * 0.9, partial(self._write, machine, machine.incarnation, ready))
-        self.at(self.now + seconds, partial(self._synced, machine, machine.incarnation, ready))
+            self.at(self.now + seconds * 0.9, partial(self._write, machine, machine.run, ready))
+        self.at(self.now + seconds, partial(self._synced, machine, machine.run, ready))
 
-    def _write(self, machine: Machine, incarnation: int, ready: Ready) -> None:
-        if machine.incarnation == incarnation and machine.node is not None:
+    def _write(self, machine: Machine, run: int, ready: Ready) -> None:
+        if machine.run == run and machine.node is not None:
             disk = machine.disk.after(ready.hard_state, ready.snapshot, ready.entries)
             if disk.hard_state.term < machine.disk.hard_state.term:
                 self.fail(f"{machine.name} takes back its term")
             machine.disk = disk
 
-    def _synced(self, machine: Machine, incarnation: int, ready: Ready) -> None:
-        self._write(machine, incarnation, ready)
-        if machine.incarnation == incarnation and machine.node is not None:
+    def _synced(self, machine: Machine, run: int, ready: Ready) -> None:
+        self._write(machine, run, ready)
+        if machine.run == run and machine.node is not None:
             machine.is_syncing = False
             machine.queue.appendleft(partial(self._saved, machine, ready))
             self._drain(machine)
@@ -217,10 +219,10 @@ class Cluster:
         moment = max(machine.real(machine.node.deadline), self.now)
         if moment < machine.tick_at or machine.tick_at < self.now:
             machine.tick_at = moment
-            self.at(moment, partial(self._tick, machine, machine.incarnation, moment))
+            self.at(moment, partial(self._tick, machine, machine.run, moment))
 
-    def _tick(self, machine: Machine, incarnation: int, moment: float) -> None:
-        if machine.incarnation != incarnation or machine.node is None or machine.tick_at != moment:
+    def _tick(self, machine: Machine, run: int, moment: float) -> None:
+        if machine.run != run or machine.node is None or machine.tick_at != moment:
             return
         machine.tick_at = math.inf
         if machine.local(self.now) + ROUNDING_SECONDS >= machine.node.deadline:
@@ -255,16 +257,16 @@ class Cluster:
                 self.invariants.answered_at[to][sender.name] = self.now
             self.do(machine, partial(receive, sender, message))
 
-    def _greet(self, machine: Machine, incarnation: int, name: str, connected: int) -> None:
+    def _greet(self, machine: Machine, run: int, name: str, connected: int) -> None:
         """Let a machine and another one introduce themselves when it connects: again and again until it is welcome.
 
-        `connected`: the incarnation of the other one that it is connected to; 0 for none.
+        `connected`: the run of the other one that it is connected to; 0 for none.
         """
-        if machine.incarnation != incarnation or machine.node is None:
+        if machine.run != run or machine.node is None:
             return
         other, pause = self.machines[name], self.rng.uniform(0.03, 0.12)
         is_welcome = other.node is not None and machine.name in other.node.roster.peers
-        if not is_welcome or connected != other.incarnation:
+        if not is_welcome or connected != other.run:
             connected = 0
         is_cut = bool({(machine.name, name), (name, machine.name)} & self._blocked)
         if other.node is None or is_cut or name not in machine.node.roster.peers or other.frozen_until > self.now:
@@ -274,17 +276,17 @@ class Cluster:
         else:
             self._introduce(machine, other)
             self._introduce(other, machine)
-            connected = other.incarnation if is_welcome else 0
-        self.at(self.now + pause, partial(self._greet, machine, incarnation, name, connected))
+            connected = other.run if is_welcome else 0
+        self.at(self.now + pause, partial(self._greet, machine, run, name, connected))
 
     def _introduce(self, machine: Machine, other: Machine) -> None:
         """Let one machine hear how another one introduces itself now, a little later."""
         assert machine.node is not None
-        process, incarnation = machine.node.process, other.incarnation
+        process, run = machine.node.process, other.run
         introduction = machine.node.roster.introduce_to(other.name)
 
         def meet() -> None:
-            if other.incarnation == incarnation:
+            if other.run == run:
                 self._note(other, "meets %s: %s", process, introduction)
                 self.do(other, lambda node, now: node.meet(process, introduction, now))
 
@@ -313,7 +315,7 @@ class Cluster:
 
     # Invariants
 
-    def _holds(self, machine: Machine, group: str) -> bool:
+    def holds(self, machine: Machine, group: str) -> bool:
         return machine.holds_until.get(group, -math.inf) > machine.local(self.now)
 
     def _check_sent(self, machine: Machine, message: Message) -> None:
@@ -330,7 +332,7 @@ class Cluster:
         for group in state.leaving:
             if group not in machine.withdrawing:
                 machine.withdrawing.add(group)
-                self.at(self.now + 0.002, partial(self._withdraw, machine, machine.incarnation, group))
+                self.at(self.now + 0.002, partial(self._withdraw, machine, machine.run, group))
 
     def _check_holders(self, machine: Machine, state: SoftState) -> None:
         """Check that no other machine holds this one's groups; a mere renewal of the shared lease needs no check."""
@@ -349,16 +351,16 @@ class Cluster:
         machine.checked_gains, machine.shared_until = self._gains if is_shared else -1, state.until
 
     def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
-        if not self._holds(machine, group):
+        if not self.holds(machine, group):
             self._note(machine, "holds %s", group)
             self._split()
         for other in self.machines.values():
-            if other is not machine and self._holds(other, group):
+            if other is not machine and self.holds(other, group):
                 left = other.real(other.holds_until[group]) - self.now
                 self.fail(f"{machine.name} holds {group} {left * 1000:.1f} ms before the lease of {other.name} is over")
         machine.holds_until[group] = max(machine.holds_until.get(group, -math.inf), until)
 
-    def _withdraw(self, machine: Machine, incarnation: int, group: str) -> None:
+    def _withdraw(self, machine: Machine, run: int, group: str) -> None:
         """Act as the owner of a node that loses a group: withdraw, then release."""
 
         def release(node: Node, now: float) -> Ready:
@@ -369,7 +371,7 @@ class Cluster:
             self._note(machine, "withdrew %s", group)
             return node.release((group,), now)
 
-        if machine.incarnation == incarnation:
+        if machine.run == run:
             self.do(machine, release)
 
     def fail(self, message: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import (
     Goodbye,
     Offer,
@@ -15,6 +15,7 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, Timing
 
 from .cluster import LIVENESS_SECONDS, Cluster, lost_connection
+from .liveness import Liveness
 from .weather import Machine
 
 
@@ -27,6 +28,7 @@ class World(Cluster):
         :raises ViolationError: naming the seed and the broken invariant.
         """
         self._play_all(self.weather.seconds + LIVENESS_SECONDS)
+        self.try_every_member()
 
     def _play_all(self, until: float) -> None:
         """Start all machines, do harm for a while, heal everything, and see in the end that every group is held."""
@@ -36,11 +38,51 @@ class World(Cluster):
         while (moment := moment + self.rng.expovariate(self.weather.faults_per_second)) < self.weather.seconds:
             self.at(moment, self._do_harm)
         self.at(self.weather.seconds, self.heal)
-        self.play(until)
-        self.play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
+        self._settle(until)
+        self._settle(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
         for group in self.groups if not self.weather.is_reckless else ():
-            if not any(self._holds(machine, group) for machine in self.machines.values()):
+            if not any(self.holds(machine, group) for machine in self.machines.values()):
                 self.fail(f"nobody holds {group} although the network is good")
+
+    def _settle(self, until: float) -> None:
+        self.play(until)
+
+    def try_every_member(self) -> None:
+        """Check that the faults have left no damage, also when a machine is reinstalled afterwards."""
+        if self.weather.is_reckless:
+            return
+        liveness = Liveness(self)
+        if self._wiped is not None:
+            self._wait_for_replacement(self._wiped, liveness)
+        liveness.try_each_member()
+        self._reinstall(liveness)
+        liveness.try_each_member()
+        liveness.power_off_a_holder()
+
+    def _reinstall(self, liveness: Liveness) -> None:
+        """Reinstall a voter whose cluster has a quorum without it."""
+        voters = liveness.list_voters()
+        running = [machine for machine in voters if not machine.is_lost]
+        if len(running) - 1 <= len(voters) // 2:
+            return
+        machine = self.rng.choice(running)
+        self._lose_state(machine)
+        self._wait_for_replacement(machine, liveness)
+
+    def _lose_state(self, machine: Machine) -> None:
+        self.crash(machine)
+        self._note(machine, "loses its disk")
+        machine.lose_disk()
+        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
+
+    def _wait_for_replacement(self, machine: Machine, liveness: Liveness) -> None:
+        if not machine.is_lost:
+            liveness.wait_for(partial(self._is_replaced, machine), f"{machine.name} is not replaced")
+
+    def _is_replaced(self, machine: Machine) -> bool:
+        """Go on with the replacement of a machine that lost its disk; return whether it is complete."""
+        self._replace(machine)
+        return machine.is_known_by_disk
 
     # Faults
 
@@ -65,7 +107,7 @@ class World(Cluster):
             machine.frozen_until = min(machine.frozen_until, self.now)
             machine.fitness = max(machine.fitness, 0)
             self.start(machine)
-            self.do(machine, self._become(machine))
+            self.do(machine, self.offers_of(machine))
 
     def _pause(self, machine: Machine) -> None:
         self._freeze(machine, self.rng.choice((0.02, 0.1, 0.16, 0.2, 0.5)) * self.rng.uniform(0.5, 1.5))
@@ -112,13 +154,10 @@ class World(Cluster):
 
     def _wipe(self, machine: Machine) -> None:
         """Lose the disk of a machine while most others have theirs; an operator has it replaced then."""
-        if not self._can_spare(machine) or self._has_wiped:
+        if not self._can_spare(machine) or self._wiped is not None:
             return
-        self._has_wiped = True
-        self.crash(machine)
-        self._note(machine, "loses its disk")
-        machine.disk = Saved()
-        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
+        self._wiped = machine
+        self._lose_state(machine)
         began = self.now + self.rng.uniform(0.2, 1.0)
         for turn in range(12):
             self.at(began + turn * 0.25, partial(self._replace, machine))
@@ -162,16 +201,16 @@ class World(Cluster):
             return
         process = machine.node.process
         self.crash(machine)
-        self.at(self.now + self.rng.uniform(0.001, 0.02), partial(self._say_goodbye, machine, process))
+        self.at(self.now + self.rng.uniform(0.001, 0.02), partial(self._say_goodbye, machine, machine.run, process))
         self.at(self.now + self.rng.uniform(0.0, 0.5), partial(self.start, machine))
 
-    def _say_goodbye(self, machine: Machine, process: Process) -> None:
-        if machine.incarnation == process.incarnation:  # a keeper starts the next one only after that
+    def _say_goodbye(self, machine: Machine, run: int, process: Process) -> None:
+        if machine.run == run:  # a keeper starts the next one only after that
             machine.holds_until.clear()
             self.invariants.given_up |= {
                 term
                 for term, leader in self.invariants.leaders.items()
-                if leader.name == process.name and leader.incarnation <= process.incarnation  # earlier runs are over
+                if leader.name == process.name  # earlier runs are over
             }
             self._note(machine, "is spoken for by its keeper")
             for name in self.machines:
@@ -218,7 +257,7 @@ class World(Cluster):
 
     def _change_fitness(self, machine: Machine) -> None:
         machine.fitness = self.rng.choice((0, 50, 100))
-        self.do(machine, self._become(machine))
+        self.do(machine, self.offers_of(machine))
 
     def _stand(self, machine: Machine) -> None:
         """Let a member stand out of turn."""

@@ -19,7 +19,7 @@ from attrs import asdict, frozen
 
 from kubevip_election_raft._consensus.choices.quorum import Delays
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import MemberRecord, Saved
+from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
 from .cluster import LIVENESS_SECONDS
@@ -99,12 +99,13 @@ class WithGuests(World):
         self._play_all(self.weather.seconds + LIVENESS_SECONDS + MORE_SECONDS)
         if not self.weather.is_reckless and (wrong := self._find_wrong_members()):
             self.fail(wrong)
+        self.try_every_member()
 
-    def play(self, until: float) -> None:
+    def _settle(self, until: float) -> None:
         """Play on; when the network is good again, only until all is well."""
         while self.now < until:
-            super().play(min(self.now + STEP_SECONDS, until))
-            are_held = all(any(self._holds(it, group) for it in self.machines.values()) for group in self.groups)
+            self.play(min(self.now + STEP_SECONDS, until))
+            are_held = all(any(self.holds(it, group) for it in self.machines.values()) for group in self.groups)
             if self.now > self.weather.seconds + LEAST_SECONDS and are_held and not self._find_wrong_members():
                 return
 
@@ -129,7 +130,7 @@ class WithGuests(World):
 
     def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
         assert machine.node is not None
-        self.held_by_guests += machine.node.roster.is_guest and not self._holds(machine, group)
+        self.held_by_guests += machine.node.roster.is_guest and not self.holds(machine, group)
         super()._check_only_holder(machine, group, until)
 
     # Faults
@@ -173,7 +174,7 @@ class WithGuests(World):
         if machine.node is not None or is_voter or not any(logs):  # it runs again, or there is no group yet
             return
         self._note(machine, "loses its disk")
-        machine.disk = Saved()
+        machine.lose_disk()
         self._founders.discard(machine.name)
         self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
 

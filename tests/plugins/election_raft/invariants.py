@@ -77,7 +77,7 @@ class Invariants:
         answered = sorted((answered_at.get(name, -math.inf) for name in machine.node.roster.other_voters), reverse=True)
         needed = machine.node.roster.quorum - 1
         newest = self._world.now if not needed else answered[needed - 1] if len(answered) >= needed else -math.inf
-        run, members = (machine.name, machine.incarnation), machine.node.members
+        run, members = (machine.name, machine.run), machine.node.members
         if self._led_since.get(run, ((), 0.0))[0] != members:
             self._led_since[run] = members, self._world.now
         since = max(newest, self._led_since[run][1])
@@ -104,7 +104,7 @@ class Invariants:
             if agreed[:2] != (entry.term, entry.command):
                 self._fail(f"{machine.name} has {entry} as committed, and others {agreed}")
         if state.role is not Role.LEADER:
-            self._led_since.pop((machine.name, machine.incarnation), None)
+            self._led_since.pop((machine.name, machine.run), None)
         else:
             self._check_answered(machine)
             if state.term not in self.leaders:

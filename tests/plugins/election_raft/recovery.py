@@ -60,7 +60,8 @@ class Recovery(World):
     def __init__(self, seed: int, *, weather: Weather | None = None, trace: bool = False) -> None:
         """Draw a schedule."""
         super().__init__(seed, weather=weather or draw_recovery(Random(seed)), trace=trace)
-        self._epochs: dict[tuple[str, int], int] = {}  # by name and incarnation
+        self._epochs: dict[Process, int] = {}
+        self._machine_epochs: dict[str, int] = {}  # of the last process of each
         self._invariants_by_epoch = defaultdict(lambda: Invariants(self))
         self._voted: defaultdict[tuple[str, int], set[int]] = defaultdict(set)  # by name and epoch: with which disk ids
 
@@ -83,6 +84,7 @@ class Recovery(World):
         for turn in range(5):
             self.at(healed + WIPE_SECONDS + turn * RESIGNING_SECONDS / 5, self._resign_all)
         self._play_all(healed + LAST_RETURN_SECONDS + 5.0 + LIVENESS_SECONDS)
+        self.try_every_member()
 
     # The operator
 
@@ -128,18 +130,21 @@ class Recovery(World):
     # Epochs
 
     def start(self, machine: Machine) -> None:
-        self._epochs[machine.name, machine.incarnation + 1] = machine.disk.hard_state.epoch
+        if machine.node is None and not machine.is_lost:
+            self._machine_epochs[machine.name] = machine.disk.hard_state.epoch
         super().start(machine)
+        if machine.node is not None:
+            self._epochs[machine.node.process] = machine.node.epoch
 
     def _epoch_of(self, machine: Machine) -> int:
-        return self._epochs.get((machine.name, machine.incarnation), 0)
+        return self._machine_epochs.get(machine.name, 0)
 
     def _hears(self, machine: Machine, sender: Process, epoch: int) -> bool:
         """Return whether a machine accepts a message of `epoch`; a member of an earlier epoch begins anew."""
         own, other = self._epoch_of(machine), self.machines[sender.name]
         if epoch > own:
             self._supersede(machine, epoch)
-        elif epoch < own and other.incarnation == sender.incarnation:
+        elif epoch < own and other.node is not None and other.node.process == sender:
             self._supersede(other, own)
         return epoch == own
 
@@ -159,7 +164,7 @@ class Recovery(World):
             super()._introduce(machine, other)
 
     def _deliver(self, sender: Process, to: str, message: Message) -> None:
-        machine, epoch = self.machines[to], self._epochs.get((sender.name, sender.incarnation), 0)
+        machine, epoch = self.machines[to], self._epochs[sender]
         if machine.node is None or (sender.name, to) in self._blocked or not self._hears(machine, sender, epoch):
             return
         self._open(machine)
@@ -187,9 +192,9 @@ class Recovery(World):
         self._open(machine)
         super()._drain(machine)
 
-    def _say_goodbye(self, machine: Machine, process: Process) -> None:
+    def _say_goodbye(self, machine: Machine, run: int, process: Process) -> None:
         self._open(machine)
-        super()._say_goodbye(machine, process)
+        super()._say_goodbye(machine, run, process)
 
 
 if __name__ == "__main__":

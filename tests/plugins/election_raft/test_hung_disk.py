@@ -61,7 +61,7 @@ def pick(world, role):
 
 def count_held(world):
     running = [machine for machine in world.machines.values() if machine.node]
-    return Counter(machine.name for machine in running for group in world.groups if world._holds(machine, group))
+    return Counter(machine.name for machine in running for group in world.groups if world.holds(machine, group))
 
 
 def offer(world, name, **fields):

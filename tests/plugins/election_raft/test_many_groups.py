@@ -46,7 +46,7 @@ class SlowNode(World):
     def holders(self) -> Counter[str]:
         """Return how many groups each machine holds."""
         return Counter(
-            name for name, machine in self.machines.items() for group in self.groups if self._holds(machine, group)
+            name for name, machine in self.machines.items() for group in self.groups if self.holds(machine, group)
         )
 
 

@@ -525,9 +525,9 @@ def test_simulator_finds_a_vote_that_is_not_synced() -> None:
 class _HastyKeepers(World):
     """Keepers speak when a process is dead, before its addresses are down."""
 
-    def _say_goodbye(self, machine: Machine, process: Process) -> None:
+    def _say_goodbye(self, machine: Machine, run: int, process: Process) -> None:
         up, machine.holds_until = machine.holds_until, {}
-        super()._say_goodbye(machine, process)
+        super()._say_goodbye(machine, run, process)
         machine.holds_until = up
 
 

@@ -37,11 +37,11 @@ class UpgradingWorld(World):
 
     def _upgrade(self, machine: Machine) -> None:
         self.do(machine, lambda node, now: node.lengthen(HELD_SECONDS, now))
-        self.at(self.now + 0.02, partial(self._replace_node, machine, machine.incarnation))
+        self.at(self.now + 0.02, partial(self._replace_node, machine, machine.run))
 
-    def _replace_node(self, machine: Machine, incarnation: int) -> None:
+    def _replace_node(self, machine: Machine, run: int) -> None:
         node = machine.node
-        if node is None or machine.incarnation != incarnation or machine.is_syncing or machine.frozen_until > self.now:
+        if node is None or machine.run != run or machine.is_syncing or machine.frozen_until > self.now:
             return
         said = json.loads(json.dumps(to_plain(node.continuation(machine.local(self.now)))))
         machine.queue.clear()
@@ -59,7 +59,7 @@ class UpgradingWorld(World):
         self.upgrades += 1
         self._note(machine, "is another version")
         self._freeze(machine, self.rng.choice((0.001, 0.1, 0.5, 1.0)))  # its start
-        self.do(machine, self._become(machine))  # which ends the long promises
+        self.do(machine, self.offers_of(machine))  # which ends the long promises
 
 
 @pytest.mark.anyio

@@ -97,7 +97,8 @@ class Machine:
     rate: float
     offset: float
     disk: Saved = field(factory=Saved)
-    incarnation: int = 0
+    run: int = 0  # counts its processes, with any disk
+    incarnation: int = 0  # counts them in the state directory, so it is lost with the disk
     node: Node | None = None
     frozen_until: float = 0.0
     is_syncing: bool = False
@@ -125,6 +126,11 @@ class Machine:
     def is_known_by_disk(self) -> bool:
         """Whether its saved state names it as a member with this very disk."""
         return any(record.name == self.name and record.disk_id == self.disk_id != 0 for record in members_of(self.disk))
+
+    def lose_disk(self) -> None:
+        """Empty the state directory, as a new installation does."""
+        self.disk = Saved()
+        self.incarnation = 0
 
     def local(self, real: float) -> float:
         """Return the reading of this machine's clock."""

@@ -30,7 +30,7 @@ _PHRASES = {
     "balanced": ("held less than others",),
     "stopped": ("stopped",),
     "restarted": ("was restarted", "reopened its election"),
-    "lost": ("was removed", "died", "is silent"),
+    "lost": ("was removed", "was reinstalled", "died", "is silent"),
     "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk"),
     "returned": ("its lease had run out",),
 }

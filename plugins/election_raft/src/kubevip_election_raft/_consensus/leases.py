@@ -74,6 +74,7 @@ class Leases:
         self.is_alone = False
         self.stood_at: float | None = None
         self._guests: object = None  # the guests for which the holder's timing was chosen
+        self._disk_ids: dict[str, int] = {}  # of the agreed voters
         self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
 
     @property
@@ -138,7 +139,12 @@ class Leases:
 
     def count_on_agreed_voters(self, now: float) -> None:
         """Count the promises of the agreed members only: a newer list may never be agreed (see `holder_side`)."""
-        self.holder.set_voters([it.name for it in self._roster.agreed_voters], self._log.agreed.members_index, now)
+        disk_ids = {record.name: record.disk_id for record in self._roster.agreed_voters}
+        for name, disk_id in disk_ids.items():
+            if self._disk_ids.get(name, 0) not in (0, disk_id):
+                self.holder.forget_voter(name)
+        self._disk_ids = disk_ids
+        self.holder.set_voters(disk_ids, self._log.agreed.members_index, now)
 
     # Holding
 
@@ -206,6 +212,11 @@ class Leases:
         """Send every voter the release of `claims`, whose addresses are withdrawn."""
         self._outbox.send(self._roster.other_voters, Release(claims=claims))
         self._send_answers(self._promises.release(self._process, claims, self._log.agreed.placements, now), now)
+
+    def on_response(self, sender: Process, response: PromiseResponse, now: float) -> None:
+        """Count a voter's answer, unless the agreed list has another disk under that name."""
+        if self._disk_ids.get(sender.name, 0) in (0, sender.disk_id):
+            self.holder.answer(sender.name, response, now)
 
     # Promising
 

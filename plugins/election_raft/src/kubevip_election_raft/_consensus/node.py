@@ -415,8 +415,9 @@ class Node:
             return
         if not self.roster.is_known(sender):
             return
-        is_newest = peer.process is None or sender.incarnation >= peer.process.incarnation
+        is_newest = peer.process is None or not sender.is_earlier_run_of(peer.process)
         if isinstance(message, wire.Goodbye):
+            is_newest = is_newest and (peer.process is None or sender.disk_id == peer.process.disk_id)
             if is_newest:
                 peer.record_contact(sender, now)
             self._on_goodbye(sender, now, is_newest=is_newest)
@@ -438,7 +439,7 @@ class Node:
             case wire.PromiseRequest():
                 leases.on_request(sender, message, now)
             case wire.PromiseResponse():
-                leases.holder.answer(sender.name, message, now)
+                leases.on_response(sender, message, now)
             case wire.Release():
                 leases.on_release(sender, message, now)
             case wire.Introduction():

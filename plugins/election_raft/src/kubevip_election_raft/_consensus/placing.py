@@ -182,7 +182,7 @@ class Placing:
             return f"{process.name} was removed"
         if self._is_dead(process):
             return f"{process.name} died"
-        if peer.process is not None and peer.process.incarnation > process.incarnation:
+        if peer.process is not None and peer.process != process and not peer.process.is_earlier_run_of(process):
             return _why_replaced(process, peer.process)
         return f"{process.name} is silent" if now >= self._silent_at(process.name, peer) else ""
 
@@ -201,6 +201,8 @@ class Placing:
 
 
 def _why_replaced(before: Process, after: Process) -> str:
-    """Say why a member has a new incarnation: a restart, or a reopened election."""
+    """Say why a name has another process: a new disk, a restart, or a reopened election."""
+    if before.disk_id != after.disk_id:
+        return f"{before.name} was reinstalled"
     is_same_process = 0 < before.incarnation // OPENINGS_PER_PROCESS == after.incarnation // OPENINGS_PER_PROCESS
     return f"{before.name} reopened its election" if is_same_process else f"{before.name} was restarted"

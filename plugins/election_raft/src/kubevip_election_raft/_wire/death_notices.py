@@ -36,7 +36,7 @@ class SecretHashes:
     def learn(self, process: Process, secret_hash: str) -> None:
         """Record the secret hash that a process sent over a connection on which it has proven its name."""
         known = self._hashes.get(process.name)
-        if secret_hash and (known is None or process.incarnation >= known[0].incarnation):
+        if secret_hash and (known is None or not process.is_earlier_run_of(known[0])):
             self._hashes[process.name] = process, secret_hash
 
     def dead(self, said: bytes) -> Process | None:

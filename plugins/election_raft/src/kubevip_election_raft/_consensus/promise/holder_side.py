@@ -88,6 +88,14 @@ class Holder:
             for voter, response in ahead.items():
                 self.answer(voter, response, now)
 
+    def forget_voter(self, voter: str) -> None:
+        """Forget the promises of a voter whose name belongs to another disk now. Call `set_voters` right afterwards."""
+        for lot in self._lots.list_all():
+            lot.kept_until = self._until(lot)
+            lot.promised.pop(voter, None)
+        self._answers.pop(voter, None)
+        self._ahead.pop(voter, None)
+
     def place(
         self, groups: Collection[str], grant: Grant, takeover: Takeover, *, is_committed: bool, now: float
     ) -> None:
@@ -238,7 +246,7 @@ class Holder:
         A refusal takes nothing back: earlier promises still run. An answer of a voter that knows newer members than are
         agreed on here waits until these are: the answer often comes first.
         """
-        if response.incarnation != self._process.incarnation or response.round not in self._asked:
+        if not response.is_for(self._process) or response.round not in self._asked:
             return
         if response.members_index > self._members_index:
             self._ahead[voter] = response

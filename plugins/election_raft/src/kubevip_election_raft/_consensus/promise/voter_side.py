@@ -24,7 +24,7 @@ from itertools import groupby
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.continuation import Promised
-from kubevip_election_raft._consensus.values.entries import Grant, Placement, Process
+from kubevip_election_raft._consensus.values.entries import Grant, Member, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
 from kubevip_election_raft._consensus.values.sizes import ANSWER_SECONDS_PER_CLAIM, FEW_RECORDS
 from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECONDS
@@ -83,10 +83,10 @@ class Promises:
         self.members_index = 0  # of the entry that set the members, as this voter knows them
         self._given: dict[str, Promise] = {}
         self._most_records = FEW_RECORDS
-        self._granted: dict[str, _Granted] = {}  # by member
-        self._newest: dict[str, tuple[int, int]] = {}  # by member, incarnation and round of its newest request
+        self._granted: dict[str, _Granted] = {}  # by name
+        self._newest: dict[Member, tuple[int, int]] = {}  # incarnation and round of the newest request
         self._waiting: dict[str, _Deferred] = {}
-        self._dead: dict[str, int] = {}  # by member, the incarnation that its keeper said goodbye for
+        self._dead: dict[Member, int] = {}  # the incarnation that the keeper said goodbye for
 
     @property
     def free_at(self) -> float:
@@ -130,7 +130,7 @@ class Promises:
 
     def is_dead(self, process: Process) -> bool:
         """Return whether its keeper, or that of a later run of the member, said goodbye for it."""
-        return process.incarnation <= self._dead.get(process.name, -1)
+        return process.incarnation <= self._dead.get(process.member, -1)
 
     def ask(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
@@ -143,9 +143,9 @@ class Promises:
         to it would be of no use.
         """
         place = (process.incarnation, request.round)
-        if place < self._newest.get(process.name, (0, 0)) or self.is_dead(process):
+        if place < self._newest.get(process.member, (0, 0)) or self.is_dead(process):
             return None
-        self._newest[process.name] = place
+        self._newest[process.member] = place
         if self._renew(process, request, now):
             return self._answer_to(process, request, ())
         if len(self._given) > self._most_records:
@@ -213,6 +213,7 @@ class Promises:
             incarnation=process.incarnation,
             refused=refused,
             members_index=self.members_index,
+            disk_id=process.disk_id,
         )
 
     def release(
@@ -240,7 +241,7 @@ class Promises:
 
         Returns answers to deferred requests that can be promised now.
         """
-        self._dead[process.name] = max(process.incarnation, self._dead.get(process.name, -1))
+        self._dead[process.member] = max(process.incarnation, self._dead.get(process.member, -1))
         deferred = self._waiting.get(process.name)
         if deferred is not None and self.is_dead(deferred.process):
             del self._waiting[process.name]

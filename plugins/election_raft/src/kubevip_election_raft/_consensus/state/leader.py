@@ -49,6 +49,7 @@ class Progress:
     beat_at: float = -math.inf
     retries: int = 0
     has_caught_up: bool = False
+    disk_id: int = 0  # of the last answer
     disk: DiskLagWithProbation = field(factory=DiskLagWithProbation)
 
 
@@ -67,6 +68,7 @@ class Leader:
         self._sent: dict[int, float] = {}  # by round, when it was sent
         self._own_disk, self._inherited = DiskLag(), log.last_index
         self._round = 0
+        self._records = roster.records  # the voters at the last update
         self._began_at = self.beat_at = now
         self.longest_promise_seconds, self.members_since = 0.0, math.inf
         self.update_followers()
@@ -78,6 +80,7 @@ class Leader:
         log on a guest's disk does not count when it becomes a voter: that may have been another disk.
         """
         newest_at = self._sent.get(self._round, self._began_at)
+        self._forget_replaced_voters()
         disks = {name: progress.disk for name, progress in self.followers.items()}
         before = {name: progress for name, progress in self.followers.items() if name not in self._guests}
         self.followers = {
@@ -90,6 +93,14 @@ class Leader:
         for name in disks.keys() & self.followers.keys():  # a hung disk still hangs when its member loses its vote
             self.followers[name].disk = disks[name]
         self.ends_at = self._when_it_ends()
+
+    def _forget_replaced_voters(self) -> None:
+        """Forget the progress of each voter whose name belongs to another disk now."""
+        before = {record.name: record.disk_id for record in self._records}
+        self._records = self._roster.records
+        for record in self._records:
+            if before.get(record.name, 0) not in (0, record.disk_id):
+                self.followers.pop(record.name, None)
 
     def _add_guests(self, names: Iterable[str], now: float) -> None:
         """Lead these guests, too; their heartbeats are spread over time."""
@@ -243,6 +254,9 @@ class Leader:
     def record_answer(self, sender: Process, response: AppendResponse, now: float) -> bool:
         """Note an answer of this term; return whether the verdict on the follower's disk has changed."""
         follower, peer = self.followers[sender.name], self._roster.peers[sender.name]
+        if follower.disk_id not in (0, sender.disk_id):  # a guest was reinstalled
+            follower.disk = DiskLagWithProbation()
+        follower.disk_id = sender.disk_id
         disk, is_guest = follower.disk, sender.name in self._guests
         was_hung, was_on_probation = disk.is_hung, disk.is_on_probation
         disk.note(response.matched or 0, self._own_commit, now)

@@ -40,6 +40,9 @@ KEY = {"key": True}
 #: A member's incarnation is that of its process times this, plus how often the process has opened the election before.
 OPENINGS_PER_PROCESS = 1_000_000
 
+#: A member is a name and a disk id. A reinstalled machine keeps its name, and counts its incarnations from 1 again.
+Member = tuple[str, int]
+
 
 @frozen(kw_only=True)
 class Process:
@@ -52,6 +55,15 @@ class Process:
     name: str
     incarnation: int = field(validator=COUNT)
     disk_id: int = field(default=0, validator=COUNT)
+
+    @property
+    def member(self) -> Member:
+        """The member of which this is a run."""
+        return self.name, self.disk_id
+
+    def is_earlier_run_of(self, other: Process) -> bool:
+        """Return whether `other` is a later run of the same member. The incarnations of two disks have no order."""
+        return self.member == other.member and self.incarnation < other.incarnation
 
     def __str__(self) -> str:
         """Show as "n1/17"."""

@@ -14,6 +14,7 @@ from attrs import field, frozen
 from kubevip_election_raft._consensus.values.entries import (
     COUNT,
     KEY,
+    LEFT_OUT_WHEN_EMPTY,
     SECONDS,
     Entry,
     Grant,
@@ -101,13 +102,19 @@ class PromiseRequest:
 class PromiseResponse:
     """Answers the request of `round` of the process with `incarnation`: all its claims are promised but `refused`.
 
-    `members_index` is the index of the entry that set the members, as the voter knows them.
+    `members_index` is the index of the entry that set the members, as the voter knows them. `disk_id` is that of the
+    process, because answers are sent by name, and two machines may have one name. Earlier releases leave it out.
     """
 
     round: int = field(validator=COUNT)
     incarnation: int = field(validator=COUNT)
     refused: tuple[Refusal, ...] = ()
     members_index: int = field(default=0, validator=COUNT)
+    disk_id: int = field(default=0, validator=COUNT, metadata=LEFT_OUT_WHEN_EMPTY)
+
+    def is_for(self, process: Process) -> bool:
+        """Return whether this answers a request of `process`."""
+        return self.incarnation == process.incarnation and self.disk_id in (0, process.disk_id)
 
 
 @frozen(kw_only=True)
