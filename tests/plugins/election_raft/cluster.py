@@ -12,7 +12,9 @@ from typing import Any
 from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.promise.readiness import TRIAL_SECONDS
 from kubevip_election_raft._consensus.values.entries import Process, SetMembers
+from kubevip_election_raft._consensus.values.epoch import without_state
 from kubevip_election_raft._consensus.values.messages import (
     AppendResponse,
     Message,
@@ -21,6 +23,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
+from kubevip_election_raft._membership.quorum_watch import RETRY_SECONDS
 
 from .group import receive
 from .invariants import Invariants
@@ -70,6 +73,9 @@ class Cluster:
         self.has_good_network = False
         self._wiped: Machine | None = None  # the machine that has lost its disk
         self._alone_at = -math.inf  # when a member was last the only one: others may have to wait for its long lease
+        self.has_certificates = seed % 2 == 1
+        self.checks_readiness = True  # also during the faults
+        self.obsolete_disks: set[int] = set()  # with the log of a cluster that has lost its quorum for good
         self._gains = 0  # how often a machine got other holdings
         names = [f"n{number + 1}" for number in range(self.weather.members)]
         self.machines = {name: self._new_machine(name) for name in names}
@@ -118,6 +124,7 @@ class Cluster:
             rng=Random(self.rng.random()),
             now=machine.local(self.now),
             asks=True,
+            has_certificates=self.has_certificates,
             **self._options_of(machine),
         )
         machine.withdrawing.clear()
@@ -130,6 +137,26 @@ class Cluster:
         for name in self.machines:
             if name != machine.name:
                 self.at(self.now + self._delay(), partial(self._greet, machine, machine.run, name, 0))
+        self._watch_quorum(machine, machine.run)
+
+    def _watch_quorum(self, machine: Machine, run: int) -> None:
+        """Do the work of `watch_quorum`, and of the `Rejoin` that it may call."""
+        if machine.run != run or machine.node is None:
+            return
+        if self.checks_readiness or self.has_good_network:
+            self.do(machine, Node.check_readiness)
+        now = machine.local(self.now)
+        if machine.frozen_until <= self.now and machine.node.is_cluster_lost(now):
+            self._put_state_aside(machine)
+            return
+        pause = TRIAL_SECONDS if machine.node.leases.readiness.is_ready(now) else RETRY_SECONDS
+        self.at(self.now + pause, partial(self._watch_quorum, machine, run))
+
+    def _put_state_aside(self, machine: Machine) -> None:
+        self.crash(machine)
+        self._note(machine, "puts its state aside")
+        machine.disk = without_state(machine.disk)
+        self.at(self.now + self.rng.uniform(0.0, 0.3), partial(self.start, machine))
 
     def _options_of(self, machine: Machine) -> dict[str, Any]:
         """Return the further arguments of a node: its members."""
@@ -238,7 +265,8 @@ class Cluster:
             self._check_sent(machine, outgoing.message)
             if self._syncs:
                 self.invariants.check_saved(machine, outgoing.message)
-            self._send(machine.node.process, outgoing.to, outgoing.message)
+            if not _has_other_disk(machine, self.machines[outgoing.to]):  # else it has no connection to that machine
+                self._send(machine.node.process, outgoing.to, outgoing.message)
 
     def _send(self, sender: Process, to: str, message: Message) -> None:
         if (sender.name, to) in self._blocked or self.rng.random() < self._loss:
@@ -266,6 +294,7 @@ class Cluster:
             return
         other, pause = self.machines[name], self.rng.uniform(0.03, 0.12)
         is_welcome = other.node is not None and machine.name in other.node.roster.peers
+        is_welcome = is_welcome and not _refuse_disk(machine, other)
         if not is_welcome or connected != other.run:
             connected = 0
         is_cut = bool({(machine.name, name), (name, machine.name)} & self._blocked)
@@ -383,6 +412,16 @@ class Cluster:
             term = machine.node.raft.term if machine.node is not None else machine.disk.hard_state.term
             text = f"{self.now * 1000:9.2f} ms  {machine.name} {role:13} term {term:3}  {message % args}"
             self.trace.append(text)
+
+
+def _has_other_disk(machine: Machine, other: Machine) -> bool:
+    """Return whether `machine` knows the name of `other` with another disk."""
+    is_running = machine.node is not None and other.node is not None
+    return is_running and machine.node.roster.has_other_disk(other.node.process)
+
+
+def _refuse_disk(machine: Machine, other: Machine) -> bool:
+    return _has_other_disk(machine, other) or _has_other_disk(other, machine)
 
 
 def _tick(node: Node, now: float) -> Ready:

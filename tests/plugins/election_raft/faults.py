@@ -7,6 +7,7 @@ from functools import partial
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.messages import (
     Goodbye,
     Offer,
@@ -15,6 +16,7 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, Timing
 
 from .cluster import LIVENESS_SECONDS, Cluster, lost_connection
+from .invariants import Invariants
 from .liveness import Liveness
 from .weather import Machine
 
@@ -56,6 +58,7 @@ class World(Cluster):
             self._wait_for_replacement(self._wiped, liveness)
         liveness.try_each_member()
         self._reinstall(liveness)
+        self._reinstall_majority(liveness)
         liveness.try_each_member()
         liveness.power_off_a_holder()
 
@@ -66,8 +69,46 @@ class World(Cluster):
         if len(running) - 1 <= len(voters) // 2:
             return
         machine = self.rng.choice(running)
+        old_state = machine.disk, machine.incarnation
         self._lose_state(machine)
         self._wait_for_replacement(machine, liveness)
+        if self.rng.random() < 0.3:
+            self.crash(machine)
+            self._note(machine, "gets its old disk back")
+            machine.disk, machine.incarnation = old_state
+            self.start(machine)
+            self._wait_for_replacement(machine, liveness)
+
+    def _reinstall_majority(self, liveness: Liveness) -> None:
+        """Reinstall most machines of a listed cluster with certificates. The others are sometimes off meanwhile."""
+        voters = liveness.list_voters()
+        is_listed = len(voters) == len(self.machines) and not any(
+            it.is_lost or it.node.roster.most_voters for it in voters
+        )
+        if not self.has_certificates or not is_listed or self.rng.random() < 0.5:
+            return
+        lost = self.rng.sample(voters, len(voters) // 2 + 1)
+        for machine in lost:
+            self.crash(machine)
+        self.play(self.now + max(it.disk.hard_state.promise_seconds for it in lost))  # an installation takes longer
+        self.obsolete_disks |= {machine.disk_id for machine in voters}
+        self._forget_log()
+        for machine in voters:
+            if machine in lost:
+                self._lose_state(machine)
+            elif self.rng.random() < 0.3:
+                self.crash(machine)
+                self.at(self.now + 2.0, partial(self.start, machine))
+        self.play(self.now + 2.0)
+
+        def is_whole() -> bool:
+            return all(it.is_known_by_disk and members_of(it.disk) == members_of(lost[0].disk) for it in voters)
+
+        liveness.wait_for(is_whole, "the cluster does not form again")
+
+    def _forget_log(self) -> None:
+        """Let terms and entries count from the start, as in a new cluster."""
+        self.invariants = Invariants(self)
 
     def _lose_state(self, machine: Machine) -> None:
         self.crash(machine)
@@ -77,12 +118,14 @@ class World(Cluster):
 
     def _wait_for_replacement(self, machine: Machine, liveness: Liveness) -> None:
         if not machine.is_lost:
-            liveness.wait_for(partial(self._is_replaced, machine), f"{machine.name} is not replaced")
+            liveness.wait_for(partial(self._is_replaced, machine, liveness), f"{machine.name} is not replaced")
 
-    def _is_replaced(self, machine: Machine) -> bool:
+    def _is_replaced(self, machine: Machine, liveness: Liveness) -> bool:
         """Go on with the replacement of a machine that lost its disk; return whether it is complete."""
         self._replace(machine)
-        return machine.is_known_by_disk
+        if machine.node is None or machine.node.state.leader is None:
+            return False
+        return (machine.is_known_by_disk or machine.node.roster.is_guest) and liveness.can_vote(machine)
 
     # Faults
 
@@ -163,7 +206,9 @@ class World(Cluster):
             self.at(began + turn * 0.25, partial(self._replace, machine))
 
     def _replace(self, machine: Machine) -> None:
-        """Let the leader take the next step towards a machine with its new disk."""
+        """Let the leader take the next step of `kubevip raft replace`. With certificates nobody has to ask."""
+        if self.has_certificates:
+            return
 
         def change(node: Node, now: float) -> Ready:
             disk_ids = {record.name: record.disk_id for record in node.records}

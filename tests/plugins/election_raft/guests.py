@@ -86,6 +86,7 @@ class WithGuests(World):
         self._founders = {*list(self.machines)[: self.weather.founders]}
         for name in self._founders:
             self.machines[name].is_bystander = self.weather.are_founders_idle
+        self.has_certificates |= self.weather.most_voters > 0  # only a certificate admits a machine by itself
         self.held_by_guests = 0  # how often one held a group
 
     def run(self) -> None:

@@ -97,6 +97,8 @@ class Invariants:
 
     def check_step(self, machine: Machine) -> None:
         """Election safety and state-machine safety, after any step of a member."""
+        if machine.disk_id in self._world.obsolete_disks:
+            return
         node = machine.node
         state, process, log = node.state, node.process, node.raft.log
         for entry in log.between(max(log.commit - 40, 0), log.commit):

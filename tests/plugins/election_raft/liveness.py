@@ -35,7 +35,7 @@ class Liveness:
             machine.fitness = 100
             world.do(machine, world.offers_of(machine))
         for machine in world.machines.values():
-            self.wait_for(partial(self._can_vote, machine), f"{machine.name} cannot vote")
+            self.wait_for(partial(self.can_vote, machine), f"{machine.name} cannot vote")
             self.wait_for(partial(self._can_hold, machine), f"{machine.name} cannot hold")
 
     def wait_for(self, is_so: Callable[[], bool], complaint: str) -> None:
@@ -52,12 +52,14 @@ class Liveness:
         leaders = [it for it in self._world.machines.values() if it.node and it.node.state.role is Role.LEADER]
         return max(leaders, key=lambda it: (it.node.epoch, it.node.raft.term), default=None)
 
-    def _can_vote(self, machine: Machine) -> bool:
+    def can_vote(self, machine: Machine) -> bool:
         """Return whether a machine votes and its vote counts, or is not meant to vote."""
         if (leader := self._leader) is None:
             return False
         if machine.is_lost or machine.name not in leader.node.members:
             return True
+        if machine.node is None:
+            return False
         return machine.node.raft.timer.is_voter and leader.node.roster.has_known_disk(machine.node.process)
 
     def _can_hold(self, machine: Machine) -> bool:

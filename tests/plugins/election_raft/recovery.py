@@ -29,6 +29,7 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role
 
 from .cluster import LIVENESS_SECONDS
 from .invariants import Invariants
+from .liveness import Liveness
 from .simulator import World, main
 from .weather import Machine, Weather, draw_weather
 
@@ -123,6 +124,10 @@ class Recovery(World):
             if leader.node is not None and leader.node.epoch == newest and leader.node.state.role is Role.LEADER:
                 self.do(leader, add)
 
+    def _is_replaced(self, machine: Machine, liveness: Liveness) -> bool:
+        self._add_one()  # the machine may have lost its disk before it was added
+        return super()._is_replaced(machine, liveness)
+
     def _resign_all(self) -> None:
         for machine in self.machines.values():
             self._resign(machine)
@@ -179,6 +184,9 @@ class Recovery(World):
             disk_ids.add(machine.disk_id)
             if len(disk_ids) > 1 and not machine.is_known_by_disk:
                 self.fail(f"{machine.name} votes, although it lost its disk and is not replaced")
+
+    def _forget_log(self) -> None:
+        self._invariants_by_epoch.clear()
 
     def _open(self, machine: Machine) -> None:
         """Check against the epoch that a machine is of: terms and entries count within one."""

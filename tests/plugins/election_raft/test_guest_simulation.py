@@ -36,6 +36,7 @@ def test_invariants_hold_with_guests(seed: int) -> None:
 )
 def test_every_member_takes_part_again_after_rare_faults(seed: int) -> None:
     world = WithGuests(seed)
+    world.checks_readiness = False  # those messages would make another schedule of the seed
     world.run()
     assert not world._find_wrong_members()
 

@@ -25,7 +25,6 @@ from kubevip import Interface, Machine, Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
@@ -33,7 +32,7 @@ from kubevip_election_raft._membership.discovery import AwaitedFileError, discov
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.rejoin import is_founded_anew, is_needless, is_obsolete
-from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted, find_lost_disks
+from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted
 from kubevip_election_raft._membership.search import NoGroupError, search_group
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.derived_keys import derive_authority, write_keys
@@ -293,29 +292,6 @@ def test_group_is_dead_that_needs_a_lost_disk(voters: dict[str, int], is_dead: b
 
 
 # Members that are none any more
-
-
-@pytest.mark.parametrize(
-    ("disk_id", "has_state", "source", "silent_seconds", "is_lost"),
-    [
-        (2, False, "", 5, True),
-        (1, False, "", 5, False),  # it has the disk that the group knows
-        (2, True, "", 5, False),  # a human has to look at that
-        (2, False, "10.0.0.1", 5, False),  # it has not proven its name
-        (2, False, "", 1, False),  # there are two of that name
-    ],
-)
-def test_voter_is_removed_whose_machine_lost_its_disk(
-    disk_id: int, has_state: bool, source: str, silent_seconds: float, is_lost: bool
-) -> None:
-    voters = [
-        MemberRecord(name="n1", disk_id=1),
-        MemberRecord(name="n2", disk_id=1),
-        MemberRecord(name="n3", disk_id=0),
-    ]
-    process, introduction = Process(name="n2", incarnation=1, disk_id=disk_id), Introduction(has_state=has_state)
-    met = ReceivedIntroduction(process=process, introduction=introduction, source=source, at=10.0)
-    assert find_lost_disks(voters, [met], lambda name: 10.0 - silent_seconds) == (["n2"] if is_lost else [])
 
 
 def test_guest_is_removed_when_it_stays_away() -> None:

@@ -20,6 +20,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(status, "describe_others", lambda node, now: ())
     monkeypatch.setattr(status, "describe_wait", lambda node, endpoint: None)
     monkeypatch.setattr(status, "describe_configuration", lambda node: "")
+    monkeypatch.setattr(status, "describe_lease_failures", lambda node: ())
     monkeypatch.setattr(status, "count_of", lambda epoch: 0)
 
     def describe(
@@ -42,6 +43,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             timing=timing,
             leases=SimpleNamespace(holding_timing=timing, holder=timing),
             guests=dict.fromkeys(guests),
+            lost_disks=SimpleNamespace(list_reinstalled=list),
             overload=SimpleNamespace(is_active=is_slow, longest_seconds=0.1),
             outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),
         )

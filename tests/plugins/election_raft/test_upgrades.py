@@ -52,6 +52,7 @@ class UpgradingWorld(World):
             rng=Random(self.rng.random()),
             now=machine.local(self.now),
             asks=True,
+            has_certificates=self.has_certificates,
             **self._options_of(machine),
         )
         machine.withdrawing.clear()

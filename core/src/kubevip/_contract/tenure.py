@@ -37,6 +37,7 @@ class Cause:
         "restarted",  # the holder's process was restarted
         "lost",  # the holder died, is silent, or was removed
         "unfit",  # the holder is unfit for the group, or for a part of it
+        "unserved",  # the node that was chosen before did not serve the group
         "returned",  # this node held the group before, and no other node took it
         "other",
     )

@@ -32,6 +32,7 @@ _PHRASES = {
     "restarted": ("was restarted", "reopened its election"),
     "lost": ("was removed", "was reinstalled", "died", "is silent"),
     "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk"),
+    "unserved": ("did not get the lease",),
     "returned": ("its lease had run out",),
 }
 

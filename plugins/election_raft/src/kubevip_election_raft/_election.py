@@ -71,6 +71,7 @@ class RaftElection:
         is_witness: bool = False,
         describe: Callable[[], Mapping[str, object]],
         explain: Callable[[], str] = lambda: "",
+        advise: Callable[[], str] = str,
         secret: Callable[[], bytes] = bytes,
         silent: Callable[[], Sequence[str]] = tuple,
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
@@ -82,6 +83,7 @@ class RaftElection:
         :param is_witness: vote only: this member offers to hold no group. The agreed role overrides this.
         :param describe: returns further fields for `status`.
         :param explain: says why no holder is known.
+        :param advise: names the remedy if the cluster has no quorum, or returns "".
         :param secret: the secret by which the keeper knows this member.
         :param silent: returns the voters that do not answer.
         :param locate: asks at an address for a member, and returns its name; None where a file lists the members.
@@ -101,7 +103,7 @@ class RaftElection:
         self._renewals = Latencies()
         self._candidates = Candidates(self._process.name, self._state.value, last_terms, clock, self._previous.claim)
         self._releases = Releases(driver, self._wait_until_withdrawn)
-        self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng)
+        self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng, advise=advise)
 
     @property
     def follows_fitness(self) -> bool:

@@ -29,12 +29,14 @@ from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
+from kubevip_election_raft._membership.quorum_watch import watch_quorum
 from kubevip_election_raft._membership.rejoin import Rejoin, is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._membership.start_state import StartState, begin, endpoint_of, own_member
 from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
+from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
@@ -170,6 +172,7 @@ class _Member:
             asks=True,
             own=start.state.own,
             most_voters=start.config.most_voters if self._finds_itself else 0,
+            has_certificates=not start.keys.keyring.is_plain,
         )
         if start.before is not None:
             node.resume(start.before.member, self._clock.now())
@@ -183,9 +186,10 @@ class _Member:
             is_witness=any(record.is_witness for record in self._listed if record.name == self._name),
             last_terms=_last_terms.setdefault(self._storage.path.parent, {}),
             describe=self._describe,
-            explain=lambda: why_nobody_leads(self._node, silent_members(self._node, self.transport, self._clock.now())),
+            explain=lambda: why_nobody_leads(self._node, self._find_silent()),
+            advise=self._advise,
             secret=lambda: self._will.secret,
-            silent=lambda: silent_members(self._node, self.transport, self._clock.now()),
+            silent=self._find_silent,
             locate=(lambda address: self._locator.locate(address)) if self._finds_itself else None,
             before=self._start.before,
         )
@@ -204,6 +208,7 @@ class _Member:
             superseded=self.rejoin.note_epoch,
             introduce=roster.introduce_to,
             object_to=roster.object_to,
+            has_other_disk=roster.has_other_disk,
             met=self._meet,
             secret_hash=self._will.secret_hash,
             listed=endpoints_of(self._listed),
@@ -212,6 +217,14 @@ class _Member:
             hear_ping=self._gossip.hear,
             notes=self._start.host.notes,
         )
+
+    def _find_silent(self) -> Sequence[str]:
+        return silent_members(self._node, self.transport, self._clock.now())
+
+    def _advise(self) -> str:
+        """Name the remedy if the cluster has no quorum; "" if it has one."""
+        is_in_kubernetes = self._start.config.group_file is not None
+        return describe_lost_quorum(self._node, self._clock.now(), is_in_kubernetes=is_in_kubernetes)
 
     def _describe(self) -> Mapping[str, object]:
         node, rotation = self._node, self._start.rotation
@@ -222,7 +235,7 @@ class _Member:
             self._clock.now(),
             pace=self._pace,
             gossip=self._gossip,
-            warnings=rotation.warnings if rotation is not None else (),
+            warnings=[*(rotation.warnings if rotation is not None else ()), *filter(None, [self._advise()])],
             digest=self._start.host.config_digest(),
             finds_itself=self._finds_itself,
             is_unfenced=lambda: self.election.unfenced_seconds > node.leases.holding_timing.promise_seconds,
@@ -265,6 +278,9 @@ class _Member:
             self._update_endpoints()
             self._will.address_to(self._endpoints_of(node.roster.other_voters))
             self._address_notes()
+            for name, peer in node.roster.peers.items():
+                if peer.process is not None and node.roster.has_other_disk(peer.process):
+                    self.transport.hang_up(name)
             if node.records is not voters:
                 logger.info("members=%s", ",".join(node.members))
             for name in sorted(node.guests.keys() ^ guests.keys()):
@@ -297,6 +313,7 @@ class _Member:
         stack.enter_context(self._will.left(self._endpoints_of(node.roster.other_voters)))
         tg.start_soon(self.transport.run, *listeners)
         tg.start_soon(MissingMembers(now()).run, lambda: _heard_at(node, self.transport), now)
+        tg.start_soon(watch_quorum, self._driver, self.rejoin, self.transport.ping_all, now)
         self._is_listening = True
 
     async def _follow_configuration(self, tg: TaskGroup, stack: AsyncExitStack) -> None:

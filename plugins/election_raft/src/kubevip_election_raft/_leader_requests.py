@@ -51,12 +51,16 @@ Answer = MoveResponse | OffersResponse | MembersResponse
 class LeaderRequests:
     """The requests of one member that wait for an answer."""
 
-    def __init__(self, driver: Driver, state: Latest[SoftState], *, clock: Clock, rng: Random) -> None:
+    def __init__(
+        self, driver: Driver, state: Latest[SoftState], *, clock: Clock, rng: Random, advise: Callable[[], str] = str
+    ) -> None:
         """Begin without requests.
 
         :param state: the node's state, kept up to date.
         :param rng: numbers the requests, so that an answer to an earlier run is taken for nothing.
+        :param advise: names the remedy if the cluster has no quorum, or returns "".
         """
+        self._advise = advise
         self._driver, self._state, self._clock, self._rng = driver, state, clock, rng
         self._node, self._own = driver.node, driver.node.process.name
         self._outstanding: dict[int, Callable[[Answer], None]] = {}
@@ -106,7 +110,7 @@ class LeaderRequests:
                 if not answer.wait_seconds:
                     break
                 await sleep(answer.wait_seconds)
-        raise ElectionError(f"group {group!r} cannot move to {to}: {refusal}")
+        raise ElectionError(f"group {group!r} cannot move to {to}: {self._with_remedy(refusal)}")
 
     async def _is_held(self, group: str, by: str) -> bool:
         """Wait until `group` is promised to the member `by`; return whether it was in time."""
@@ -149,7 +153,7 @@ class LeaderRequests:
                 if not answer.wait_seconds:
                     break
                 await sleep(answer.wait_seconds)
-        raise ElectionError(refusal)
+        raise ElectionError(self._with_remedy(refusal))
 
     async def replace(self, name: str) -> None:
         """Let a machine with the name and the keys of a member take its place: it is removed, and added anew.
@@ -194,7 +198,12 @@ class LeaderRequests:
         :raises ElectionError: when they do not, so that there is no use in asking.
         """
         if self._node.roster.membership in (*_LEFT_OUT, Membership.REPLACED):
-            raise ElectionError(f"{self._own} is not accepted as a member by the others: run this on another member")
+            remedy = self._advise() or "run this on another member"
+            raise ElectionError(f"{self._own} is not accepted as a member by the others: {remedy}")
+
+    def _with_remedy(self, refusal: str) -> str:
+        remedy = self._advise()
+        return f"{refusal}: {remedy}" if remedy else refusal
 
     # Asking
 

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import groupby
 
 from kubevip_election_raft._consensus.promise.holder_side import Holder
+from kubevip_election_raft._consensus.promise.readiness import Readiness
 from kubevip_election_raft._consensus.promise.voter_side import Answer
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -71,6 +72,7 @@ class Leases:
         self._roster, self._log, self._voter, self._outbox, self._timing = roster, log, voter, outbox, timing
         self._process, self._promises = roster.process, voter.promises
         self.holder, self._cadence = Holder(roster.process, timing), Cadence()
+        self.readiness = Readiness(roster.process.name, voter.silent_until)
         self.is_alone = False
         self.stood_at: float | None = None
         self._guests: object = None  # the guests for which the holder's timing was chosen
@@ -144,6 +146,7 @@ class Leases:
             if self._disk_ids.get(name, 0) not in (0, disk_id):
                 self.holder.forget_voter(name)
         self._disk_ids = disk_ids
+        self.readiness.set_voters(disk_ids)
         self.holder.set_voters(disk_ids, self._log.agreed.members_index, now)
 
     # Holding
@@ -215,14 +218,25 @@ class Leases:
 
     def on_response(self, sender: Process, response: PromiseResponse, now: float) -> None:
         """Count a voter's answer, unless the agreed list has another disk under that name."""
-        if self._disk_ids.get(sender.name, 0) in (0, sender.disk_id):
-            self.holder.answer(sender.name, response, now)
+        if self._disk_ids.get(sender.name, 0) not in (0, sender.disk_id):
+            return
+        if response.is_for(self._process):
+            self.readiness.record_answer(sender.name, now)
+        self.holder.answer(sender.name, response, now)
+
+    def try_voters(self) -> None:
+        """Send the voters a request without claims, unless this member asks them for promises anyway."""
+        if not self.holder.claims:
+            self._outbox.send(self._roster.other_voters, self.holder.ask_for_nothing())
 
     # Promising
 
     def on_request(self, sender: Process, request: PromiseRequest, now: float) -> None:
         """Give or refuse the promises that a peer asks for."""
-        self._roster.peers[sender.name].promise_seconds = request.seconds
+        peer = self._roster.peers[sender.name]
+        peer.unheld = request.unheld
+        if request.claims:
+            peer.promise_seconds = request.seconds
         if (response := self._voter.promise(sender, request, self._log.agreed.placements, now)) is not None:
             self._give_promise(sender, response, request.seconds, now)
 

@@ -1,7 +1,8 @@
 """Adds and removes members as leader: voters one at a time (Raft thesis 4.1), guests at any time.
 
 In a group that organizes itself, a machine that asks and has proven its name becomes a guest, and `quorum` decides
-which of all members vote. A group whose members stand in a file does neither.
+which of all members vote. A group whose members stand in a file does neither. In both kinds the leader replaces a
+voter whose machine was reinstalled, if `lost_disks` has the proof.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from attrs import evolve
 from kubevip_election_raft._consensus.choices import quorum
 from kubevip_election_raft._consensus.placing import Placing
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
-from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp, SetGuests, SetMembers
+from kubevip_election_raft._consensus.values.entries import NO_DISK, MemberRecord, NoOp, SetGuests, SetMembers
 from kubevip_election_raft._consensus.values.messages import MembersResponse
 
 
@@ -39,6 +41,7 @@ class MemberChanges:
         self._delays, self._resign = delays, resign
         self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
         self._review_at = -math.inf
+        self._disk_review_at = -math.inf
         self._admitted_count = -1  # the count of introductions at the last search for applicants
 
     def propose_first_entry(self, now: float) -> None:
@@ -57,7 +60,7 @@ class MemberChanges:
         so that no lease is left that counts on the members before it. The voters that committed it said how long that
         is: a lease needs the promise of one of them at least, also that of a holder that this leader never heard.
         """
-        name, leader, roster, timing = member.name, self._leader, self._roster, self._leader.timing
+        name, roster, timing = member.name, self._roster, self._leader.timing
         is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # some groups may still move
         if is_removal and name in self._placing.leaving_members:
             self._placing.leaving_members[name] = now
@@ -69,12 +72,18 @@ class MemberChanges:
             return evolve(refuse(f"{name} is {'no' if is_removal else 'a'} member already"), is_so=True)
         if is_removal and len(roster.members) == 1:
             return refuse(f"{name} is the last member")
-        longest_promise = max(self._voter.longest_seconds, leader.longest_promise_seconds)
-        due = leader.members_since + longest_promise
-        if now < due or leader.log.members()[0] > leader.log.commit:
-            wait = min(max(due - now, timing.ask_seconds), longest_promise)
+        if wait := self._seconds_until_next_change(now):
             return refuse("another change of the members is still under way", wait)
         return self._remove_voter(name, now, stays=stays) if is_removal else self._add_voter(member, now)
+
+    def _seconds_until_next_change(self, now: float) -> float:
+        """Return how long to wait before trying to change the voters; 0 if they can change now."""
+        leader = self._leader
+        longest_promise = max(self._voter.longest_seconds, leader.longest_promise_seconds)
+        due = leader.members_since + longest_promise
+        if now >= due and leader.log.members()[0] <= leader.log.commit:
+            return 0.0
+        return min(max(due - now, leader.timing.ask_seconds), longest_promise)
 
     def _remove_voter(self, name: str, now: float, *, stays: bool) -> MembersResponse:
         if name == self._roster.process.name:
@@ -162,6 +171,29 @@ class MemberChanges:
         self._recorded = facts
         if (records := self._voters_as_heard(now)) != roster.records:
             self._placing.propose(SetMembers(members=records), now)
+
+    def replace_lost_disk(self, lost_disks: LostDisks, now: float) -> None:
+        """Take the next of the two steps that give the name of a voter to its reinstalled machine.
+
+        One step would not be safe. If C still ran, the quorum {A, C} of the old list would share no voter with the
+        quorum {B, new C} of the new list. So the first step gives the name to `NO_DISK`. Every quorum of that list is
+        also a quorum of the list before it and of the list after it. The name stays in the log, so any later leader
+        can take the second step.
+        """
+        if now < self._disk_review_at:
+            return
+        self._disk_review_at = now + self._delays.review_seconds
+        met = lost_disks.find_replacement(now, self._leader.longest_promise_seconds)
+        if met is None or self._seconds_until_next_change(now):
+            return
+        roster = self._roster
+        old = roster.records[roster.position_of(met.process.name)]
+        new = evolve(old, disk_id=NO_DISK)
+        if old.disk_id == NO_DISK:
+            said = next((it for it in met.introduction.records if it.name == old.name and it.has_address), old)
+            new = evolve(said, is_witness=old.is_witness, disk_id=met.process.disk_id)
+        members = tuple(new if record is old else record for record in roster.records)
+        self._set_voters(old.name, SetMembers(members=members), now)
 
     def _voters_as_heard(self, now: float) -> tuple[MemberRecord, ...]:
         """Return the voters, with the disk ids that were heard, and the addresses of the voters that answer now."""

@@ -34,6 +34,7 @@ from kubevip_election_raft._consensus.raft import Raft
 from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.state.leader import Leader
 from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.overload import Overload
 from kubevip_election_raft._consensus.state.roster import Roster
@@ -74,6 +75,7 @@ class Node:
         asks: bool = False,
         own: MemberRecord | None = None,
         most_voters: int = 0,
+        has_certificates: bool = False,
     ) -> None:
         """Start as a follower that keeps silent for one longest promise.
 
@@ -84,6 +86,7 @@ class Node:
         :param asks: without state, vote only when it is known that no group exists (see `introductions`).
         :param own: this member's own record, if it is not to be found in `seeds`: it asks to be a guest.
         :param most_voters: so many vote at most in a group that organizes itself; 0: people say who votes.
+        :param has_certificates: members prove their names, so a reinstalled machine may rejoin without an operator.
         """
         log, hard_state = Log(saved.snapshot, saved.entries), evolve(saved.hard_state, disk_id=process.disk_id)
         seeds = tuple(seeds) or tuple(MemberRecord(name=name) for name in members)
@@ -93,6 +96,7 @@ class Node:
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
         self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
         self.leases = Leases(self.roster, log, self.voter, self.outbox, timing)
+        self.lost_disks = LostDisks(self.roster, self.voter, now, has_certificates=has_certificates)
         self.placing: Placing | None = None  # of leaders
         self.member_changes: MemberChanges | None = None  # of leaders
         self._awake_since = now
@@ -194,6 +198,10 @@ class Node:
         """Return whether this member leads and another one can succeed it."""
         return self.raft.leader is not None and bool(self.raft.leader.successors(now))
 
+    def is_cluster_lost(self, now: float) -> bool:
+        """Return whether this member has to put its state aside, because most voters have lost their disks."""
+        return self.raft.leader_name is None and self.lost_disks.is_cluster_lost(now)
+
     def promised_to(self, group: str, now: float) -> str | None:
         """Return the member to which this one has promised `group`."""
         process = self.voter.promises.holder(group, now)
@@ -209,9 +217,11 @@ class Node:
             self._found_group(now)
             self.raft.tick(now)
             return self._finish_step(now)
+        placing.find_unserved(self.leases.holder, now)
         placing.tick(now)
         if now >= leader.beat_at:
             member_changes.record_disks(now)
+            member_changes.replace_lost_disk(self.lost_disks, now)
             leader.beat(now)
             self.raft.compact()
             self.raft.hand_over_if_unfit(leader, now)
@@ -303,6 +313,17 @@ class Node:
             self.outbox.send((raft.leader_name,), evolve(roster.offers, request=request))
         return self._finish_step(now)
 
+    def check_readiness(self, now: float) -> Ready:
+        """Test whether this member could get promises, and tell the leader if it could not. To be called regularly."""
+        self._begin_step(now)
+        self.leases.try_voters()
+        if self.raft.leader_name is None:  # without a quorum nobody gets promises, which says nothing of this member
+            self.leases.readiness.excuse(now)
+        lacks_quorum = self.leases.readiness.has_failed(now)
+        if lacks_quorum != self.roster.offers.lacks_quorum:
+            self._set_offers(evolve(self.roster.offers, lacks_quorum=lacks_quorum))  # a leader asks for the newest
+        return self._finish_step(now)
+
     def release(self, groups: Iterable[str], now: float) -> Ready:
         """Give back the promises for `groups`: their addresses are withdrawn."""
         self._begin_step(now)
@@ -383,7 +404,7 @@ class Node:
     def on_elected(self, leader: Leader, now: float) -> None:
         """Begin to place groups and to keep the list of members."""
         self.leases.stood_at = self.raft.stood_at
-        self.placing = placing = Placing(leader, self.roster, self._append, self.voter.promises.is_dead, now)
+        self.placing = placing = Placing(leader, self.roster, self._append, self.voter.promises, now)
         self.member_changes = MemberChanges(leader, self.roster, placing, self.voter, self.delays, self.raft.resign)
         self.member_changes.propose_first_entry(now)
         placing.place(now)
@@ -408,12 +429,11 @@ class Node:
         is_far_ahead = getattr(message, "term", 0) > self.raft.term + MOST_TERMS_AHEAD  # no term would be left
         if self.voter.promises.is_dead(sender):
             return
-        if peer is None:  # a leader is followed that only the newest list leaves out, which is not agreed on (4.1)
+        if peer is None or not self.roster.is_known(sender):
+            # A leader is followed that only the newest list leaves out, because that list may never be agreed (4.1).
             is_append = isinstance(message, wire.AppendEntries | wire.InstallSnapshot)  # an older term gets a refusal
-            if is_append and not is_far_ahead and self.roster.is_agreed_voter(sender):
+            if is_append and not is_far_ahead and self.roster.may_lead(sender):
                 self._dispatch(sender, message, now)
-            return
-        if not self.roster.is_known(sender):
             return
         is_newest = peer.process is None or not sender.is_earlier_run_of(peer.process)
         if isinstance(message, wire.Goodbye):

@@ -10,10 +10,21 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
+from kubevip_election_raft._consensus.choices.watchdog import REVIEW_SECONDS, Watchdog
+from kubevip_election_raft._consensus.promise.holder_side import Holder
+from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
 from kubevip_election_raft._consensus.state.roster import Roster
-from kubevip_election_raft._consensus.values.entries import OPENINGS_PER_PROCESS, Command, Entry, Place, Placed, Process
+from kubevip_election_raft._consensus.values.entries import (
+    OPENINGS_PER_PROCESS,
+    Command,
+    Entry,
+    Place,
+    Placed,
+    Placement,
+    Process,
+)
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 
@@ -31,7 +42,7 @@ class Placing:
     """Places groups for the time of one leadership. `leaving_members` are to be removed, once their groups have moved.
 
     :param append: appends a command to the log, at the given time.
-    :param is_dead: says whether the keeper of a process has said goodbye for it.
+    :param promises: those of the leader's own voter. They show who is dead, and who asks for its groups.
     """
 
     def __init__(
@@ -39,10 +50,12 @@ class Placing:
         leader: Leader,
         roster: Roster,
         append: Callable[[Command, float], Entry],
-        is_dead: Callable[[Process], bool],
+        promises: Promises,
         now: float,
     ) -> None:
-        self._leader, self._roster, self._append, self._is_dead = leader, roster, append, is_dead
+        self._leader, self._roster, self._append = leader, roster, append
+        self._promises = promises
+        self.watchdog = Watchdog(now)
         self._spreader, heartbeat_seconds = Spreader(), leader.timing.heartbeat_seconds
         self.placer = Placer(
             own=roster.process.name,
@@ -88,6 +101,7 @@ class Placing:
         """Decide where groups go; return whether anything was decided."""
         placer, roster = self.placer, self._roster
         placer.order, placer.gone, self._silence_at = (*roster.members, *roster.guests), self._find_gone(now), None
+        placer.unserved = self.watchdog.overdue
         live = self._find_live_members(now)
         decided = placer.decide(live, lambda process: self._why_gone(process, now), now)
         if roster.most_voters:
@@ -132,6 +146,35 @@ class Placing:
         for part in parts:
             self.propose(Place(placed=part), now)
 
+    # Groups without a lease
+
+    def find_unserved(self, holder: Holder, now: float) -> None:
+        """Let the watchdog review the groups if that is due. `holder` is the leader's own."""
+        if now < self.watchdog.review_at:
+            return
+        unserved: dict[str, Placement] = {}
+        placements = {} if self._promises.is_silent(now) else self._leader.log.agreed.placements
+        for placement, groups in groupby(placements, placements.__getitem__):
+            process = placement.process
+            if self._why_gone(process, now):
+                continue  # its groups move anyway
+            is_own = process == self._roster.process
+            unheld = frozenset(holder.list_unheld(now) if is_own else self._roster.peers[process.name].unheld)
+            unserved |= {group: placement for group in groups if self._lacks_lease(group, process, unheld, now)}
+        if self.watchdog.review(unserved, self._leader.timing.promise_seconds, now):
+            self.place_soon(now)
+
+    def _lacks_lease(self, group: str, process: Process, unheld: frozenset[str], now: float) -> bool:
+        """Return whether `process` does not ask for a group, or says that it asks in vain.
+
+        The leader is a voter, so it sees the requests itself, and need not rely on a member that may be broken. A
+        promise that has just run out still counts, because a late leader may not have read the next request yet.
+        """
+        promised_to = self._promises.holder(group, now - REVIEW_SECONDS)
+        if promised_to is None:
+            return True
+        return group in unheld and promised_to == process  # any member would have to wait for the holder before
+
     # Live members
 
     def excuse_followers(self, now: float) -> None:
@@ -160,6 +203,9 @@ class Placing:
         for name, follower in self._leader.followers.items():
             if follower.disk.is_on_probation and name in live:
                 live[name] = evolve(live[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
+        for name, member in live.items():
+            if (failed_at := max(member.failed_at, self.watchdog.failed_at(member.process))) > -math.inf:
+                live[name] = evolve(member, failed_at=failed_at, is_overloaded=True)
         for name in roster.witnesses & live.keys():  # the log decides, not the member's own file
             live[name] = evolve(live[name], offers=_NOTHING, preferring=())
         return live
@@ -169,7 +215,7 @@ class Placing:
         return frozenset(
             name
             for name, peer in self._roster.peers.items()
-            if self._silent_at(name, peer) <= now or (peer.process is not None and self._is_dead(peer.process))
+            if self._silent_at(name, peer) <= now or (peer.process is not None and self._promises.is_dead(peer.process))
         )
 
     def _why_gone(self, process: Process, now: float) -> str:
@@ -180,7 +226,7 @@ class Placing:
         peer = self._roster.peers.get(process.name)
         if peer is None:
             return f"{process.name} was removed"
-        if self._is_dead(process):
+        if self._promises.is_dead(process):
             return f"{process.name} died"
         if peer.process is not None and peer.process != process and not peer.process.is_earlier_run_of(process):
             return _why_replaced(process, peer.process)

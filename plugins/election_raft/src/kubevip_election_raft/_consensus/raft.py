@@ -174,9 +174,12 @@ class Raft:
 
     @property
     def _found_at(self) -> float:
-        """When this new member founds the group at the latest; infinity if it cannot. A later epoch has a group."""
-        if not self._roster.is_new or self._voter.hard_state.epoch or self._roster.introductions.founders is None:
+        """When this new member founds the group at the latest; infinity if it cannot."""
+        founders = self._roster.introductions.founders if self._roster.is_new else None
+        if founders is None:
             return math.inf
+        if self._voter.hard_state.epoch and not all(record.disk_id for record in founders):
+            return math.inf  # a later epoch has had a group, and any listed member that is missing may still be in it
         return self._voter.silent_until
 
     def on_introduction(self, met: ReceivedIntroduction, now: float) -> bool:

@@ -33,6 +33,7 @@ class Gossip:
         offers = self._node.roster.offers
         unfit = tuple([offer.group for offer in offers.offers if offer.fitness <= 0])
         is_unable = offers.is_leaving or self._node.outbox.is_hung(now) or len(unfit) == len(offers.offers)
+        is_unable = is_unable or not self._node.leases.readiness.is_ready(now)
         unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MOST_UNFIT else unfit
         text = self._drained.text.value
         drained = tuple([text[at : at + PIECE_LENGTH] for at in range(0, len(text), PIECE_LENGTH)])
@@ -44,9 +45,10 @@ class Gossip:
         self._drained.merge("".join(ping.drained))
 
     def find_groups_without_spare(self, silent: Collection[str]) -> list[str] | None:
-        """Return the groups held here that no other member could take over; None where nobody is meant to.
+        """Return the groups held here that no other member is known to be able to take over.
 
-        A member that has said nothing, such as one guest to another, counts as able.
+        Returns None where nobody is meant to take over, and where only another guest could: guests do not speak with
+        one another.
 
         :param silent: the members that do not answer.
         """
@@ -54,7 +56,13 @@ class Gossip:
         others = [it.name for it in (*node.records, *node.guests.values()) if not it.is_witness]
         if not (others := [name for name in others if name != node.process.name]):
             return None
-        said = [self._unfit.get(name, frozenset()) for name in others if name not in silent]
+        said = [
+            self._unfit[name]
+            for name in others
+            if name in self._unfit and name in node.roster.peers and name not in silent
+        ]
         able = [unfit for unfit in said if ALL_GROUPS not in unfit]
         held = node.state.holdings.keys()
-        return sorted(held & frozenset[str].intersection(*able) if able else held)
+        without_spare = sorted(held & frozenset[str].intersection(*able) if able else held)
+        knows_all = all(name in node.roster.peers for name in others)
+        return without_spare if knows_all or not without_spare else None

@@ -1,6 +1,7 @@
 """Ends a member's part in a group that is over, and lets it join the group that goes on.
 
-A group is over for a member when it hears of a later epoch; and where nobody lists the members, in two more cases:
+A group is over for a member when it hears of a later epoch, or when most of the listed voters are proved to have lost
+their disks (see `lost_disks`). Where nobody lists the members, there are two more cases:
 
 - Its only voter is there again without the disk that it had. Nobody is left who could decide anything, and that machine
   has founded the group anew.
@@ -19,8 +20,8 @@ from anyio import CancelScope, Event, to_thread
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import HardState, MemberRecord, Process, Saved
-from kubevip_election_raft._consensus.values.epoch import count_of, joining, members_of
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._consensus.values.epoch import count_of, joining, members_of, without_state
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._disk.storage import Storage
 
@@ -75,6 +76,10 @@ class Rejoin:
         """Note that `name` is of another group, which has more of a right to go on."""
         self._record_reason(f"{name} is of another group; this member founded one, too, and is alone in it")
 
+    def note_lost_cluster(self) -> None:
+        """Note that the cluster can never have a quorum again, and that all listed members are there for a new one."""
+        self._record_reason("most voters have lost their disks, so the listed members form the cluster again")
+
     def _record_reason(self, why: str) -> None:
         self._why = why
         self._is_known.set()
@@ -86,7 +91,7 @@ class Rejoin:
         """
         await self._is_known.wait()
         raise SupersededError(
-            f"{self._why}. It holds nothing any more, keeps its old state in another file, and waits to be added"
+            f"{self._why}. It holds nothing any more, keeps its old state in another file, and joins again"
         )
 
     async def begin_anew(self, storage: Storage, own: str, listed: Sequence[MemberRecord]) -> None:
@@ -99,10 +104,8 @@ class Rejoin:
 
     def _replace(self, storage: Storage, own: str, listed: Sequence[MemberRecord]) -> Path | None:
         saved = storage.load()
-        hard_state = saved.hard_state
         if not self._epoch:
-            fresh = Saved(hard_state=HardState(promise_seconds=hard_state.promise_seconds, epoch=hard_state.epoch))
-            return storage.replace(fresh, "state.old")
+            return storage.replace(without_state(saved), "state.old")
         known = {record.name: record for record in (*listed, *members_of(saved))}
         fresh = joining(saved, own=own, epoch=self._epoch, known=tuple(known.values()))
-        return storage.replace(fresh, f"state.epoch-{count_of(hard_state.epoch)}")
+        return storage.replace(fresh, f"state.epoch-{count_of(saved.hard_state.epoch)}")

@@ -1,23 +1,20 @@
 """Removes, as leader, members that are gone, in a group that organizes itself.
 
 Every voter goes on looking for a guest that stays away, so it is removed: after an hour, or within seconds if its
-cluster has deleted it. A machine that comes back without its disk has forgotten its votes: the voter that it was is
-removed. All of them may come back, as guests at first.
+cluster has deleted it. It may come back, as a guest again.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
-from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._membership.discovery import read_deleted
@@ -29,9 +26,6 @@ GONE_SECONDS = 3600.0
 
 #: For how long a guest may be silent that is there.
 SILENCE_SECONDS = 30.0
-
-#: A voter that was heard a shorter time ago is beside the machine that comes under its name, with another disk.
-LOST_SECONDS = 3.0
 
 #: The interval of these checks.
 POLL_SECONDS = 2.0
@@ -53,25 +47,6 @@ class Absences:
         return [name for name, since in self._since.items() if now - since >= GONE_SECONDS]
 
 
-def find_lost_disks(
-    voters: Sequence[MemberRecord], met: Iterable[ReceivedIntroduction], heard_at: Callable[[str], float]
-) -> list[str]:
-    """Return the voters whose machines are there without the disk that the group knows.
-
-    :param met: the newest introductions.
-    :param heard_at: says when the voter itself, with that disk, was heard last.
-    """
-    disk_ids = {record.name: record.disk_id for record in voters}
-    return [
-        it.process.name
-        for it in met
-        if disk_ids.get(it.process.name, 0) not in (0, it.process.disk_id)
-        and not it.source  # it has proven its name
-        and not it.introduction.has_state
-        and it.at - heard_at(it.process.name) >= LOST_SECONDS
-    ]
-
-
 def find_deleted(node: Node, now: float) -> list[str]:
     """Return the guests of a leader that are deleted and silent. One that still runs would only ask to come back."""
     since = now - GUEST_SILENCE_SECONDS
@@ -90,7 +65,7 @@ async def follow_deleted(node: Node, file: Path) -> None:
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:
-    """Remove lost and deleted members while this member leads, until cancelled."""
+    """Remove absent and deleted guests while this member leads, until cancelled."""
     absences = Absences()
     while True:
         await sleep(POLL_SECONDS)
@@ -101,9 +76,7 @@ async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], fl
         guests = {name: node.roster.peers[name].heard_at for name in node.guests if name in node.roster.peers}
         reasons = dict.fromkeys(absences.find_overdue_guests(guests, now), "it stays away")
         reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
-        met = node.roster.introductions.newest(now)
-        lost = find_lost_disks(node.records, met, lambda name: node.roster.peers[name].heard_at)
-        for name, why in (reasons | dict.fromkeys(lost, "it has lost its disk, and joins anew")).items():
+        for name, why in reasons.items():
             try:
                 await election.request("remove", {"name": name})
             except ElectionError as error:

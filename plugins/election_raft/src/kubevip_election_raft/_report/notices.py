@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._report.remedies import describe_lease_failures, describe_lost_quorum, describe_other_disks
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
@@ -34,15 +35,18 @@ class Notices:
             node.roster.introductions.listed,
             node.roster.removed_by,
             node.timing,
+            node.roster.offers.lacks_quorum,
+            node.placing is not None and node.placing.watchdog.on_probation,
         )
         if sources == self._looked_at:
             return
         self._looked_at = sources
-        if self._finds_itself:  # a node waits only for a moment, and there is no list to compare with
-            notices = frozenset[str]()
-        else:
-            own_notices = (describe_wait(node, own), describe_configuration(node))
-            notices = frozenset(filter(None, (*own_notices, *describe_others(node, now))))
+        said = [*describe_lease_failures(node)]
+        if not self._finds_itself:  # else a node waits only for a moment, and there is no list to compare with
+            said += [describe_wait(node, own), describe_configuration(node), *describe_others(node, now)]
+            if node.lost_disks.cost_quorum:  # absent members are logged elsewhere, and may just be starting
+                said.append(describe_lost_quorum(node, now))
+        notices = frozenset(filter(None, said))
         # Once, although its figures change. Overload is expected during a stop.
         if node.overload.is_active and not (self._is_overloaded or node.roster.offers.is_leaving):
             self._is_overloaded = True
@@ -62,6 +66,13 @@ def describe_wait(node: Node, own: Endpoint) -> str:
     match node.roster.membership:
         case Membership.STRANGER:
             return f"waiting to be added. Run on a member: {add}"
+        case Membership.REPLACED if node.lost_disks.cost_quorum:
+            return f"waiting for a quorum: the cluster knows {name} with another disk, and too few voters have theirs"
+        case Membership.REPLACED if node.lost_disks.has_certificates:
+            return (
+                f"waiting to be replaced: the cluster knows {name} with another disk. This machine joins by itself "
+                f"when the others have a quorum, and no other machine named {name} runs"
+            )
         case Membership.REPLACED:
             return (
                 f"waiting to be replaced: the group knows {name} with another disk. If that was lost, or this is new "
@@ -128,12 +139,10 @@ def describe_others(node: Node, now: float) -> Iterator[str]:
                 f"{name} has {theirs}; {node.process.name} has {ours}"
             )
     elif node.roster.membership is Membership.MEMBER:
-        disk_ids = {record.name: record.disk_id for record in node.records}
         for met in node.roster.introductions.newest(now):
-            if met.process.name not in disk_ids:
+            if met.process.name not in node.members:
                 yield _describe_applicant(met)
-        for name in node.roster.introductions.with_another_disk(disk_ids):
-            yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
+        yield from describe_other_disks(node, now)
 
 
 def _describe_applicant(met: ReceivedIntroduction) -> str:

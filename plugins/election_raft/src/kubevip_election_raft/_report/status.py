@@ -20,6 +20,7 @@ from kubevip_election_raft._report.notices import (
     describe_overload,
     describe_wait,
 )
+from kubevip_election_raft._report.remedies import describe_lease_failures
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
 
@@ -40,7 +41,7 @@ def describe_members(
     warnings: Sequence[str] = (),
     is_unfenced: Callable[[], bool] = lambda: True,
 ) -> Mapping[str, object]:
-    """Return leader, term, quorum ("2/3": how many answer, of how many) and a row for each member, JSON-compatible.
+    """Return leader, term, quorum ("2/3": voters that answer, of all) and a row for each member, JSON-compatible.
 
     `epoch` is how often the group was recovered. `refused` counts the connections that were turned away. `waiting`
     says for whom a node without a leader waits, and why each does not answer, or that it waits to be added or replaced,
@@ -71,17 +72,19 @@ def describe_members(
             f"not {usual * 1000:.0f}"
         )
     own_warnings += filter(None, (describe_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
+    own_warnings += describe_lease_failures(node)
     if not finds_itself and (differs := describe_configuration(node)):
         own_warnings.append(differs)
     if finds_itself and state.leader is None and (moved := _describe_move(node, endpoints[own])):
         own_warnings.append(moved)
+    voters_heard = count_voters_heard(node, silent)
     described: dict[str, object] = {
         "leader": state.leader,
         "term": state.term,
         "epoch": count_of(node.epoch),
-        "quorum": f"{len(node.members) - len(silent)}/{len(node.members)}",
+        "quorum": f"{voters_heard}/{len(node.members)}",
         "voters": len(node.members),
-        "voters_heard": len(node.members) - len(silent),
+        "voters_heard": voters_heard,
         "members": rows,
         "is_real_time": pace and pace.is_real_time,
         "notes": notes,
@@ -94,7 +97,7 @@ def describe_members(
     if advice := describe_wait(node, endpoints[own]):
         described["waiting"] = advice
         return described
-    missing = len(node.members) // 2 + 1 - (len(node.members) - len(silent))
+    missing = len(node.members) // 2 + 1 - voters_heard
     if state.role is not Role.LEADER and state.leader is None and missing > 0:
         lacking = [
             {"name": name, "address": str(endpoints[name]), "why": transport.links[name].problem or "no answer"}
@@ -144,6 +147,11 @@ def silent_members(node: Node, transport: Transport, now: float) -> list[str]:
     """Return the members that do not answer."""
     others = [name for name in node.members if name != node.process.name]
     return [name for name in others if now - transport.heard_at(name) > _silence_limit(node, name)]
+
+
+def count_voters_heard(node: Node, silent: Sequence[str]) -> int:
+    """Return how many voters answer, this one included. A machine that has lost the voter's disk is not that voter."""
+    return len({*node.members} - {*silent, *node.lost_disks.list_reinstalled()})
 
 
 def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:

@@ -31,10 +31,12 @@ class Greeting:
         met: Callable[[Process, Introduction, str], None],
         superseded: Callable[[str, int], None],
         object_to: Callable[[Introduction | None], str],
+        has_other_disk: Callable[[Process], bool],
     ) -> None:
         """Store the callbacks; `Transport` describes their arguments."""
         self._identity, self._introduce, self._met, self._superseded = identity, introduce, met, superseded
         self._object_to = object_to
+        self._has_other_disk = has_other_disk
 
     # Outgoing
 
@@ -58,10 +60,11 @@ class Greeting:
             return objection
         if answer.introduction is not None and sender.name == link.name:
             self._met(sender, answer.introduction, "")
-        link.software, link.is_refused = answer.software, bool(answer.refusal)
+        refusal = answer.refusal or self._compare_disks(sender)
+        link.software, link.is_refused = answer.software, bool(refusal)
         link.takes_notes = answer.takes_notes
         link.version = self._identity.common_version(answer.newest)
-        return answer.refusal
+        return refusal
 
     # Incoming
 
@@ -78,6 +81,7 @@ class Greeting:
             introduction = None if refusal else self._introduce(frame.sender.name)
         else:
             introduction = self._meet(frame, refusal, "" if proven is not None else source)
+            refusal = refusal or self._compare_disks(frame.sender)
         return Welcome(
             refusal=refusal,
             newest=identity.versions[-1],
@@ -123,6 +127,14 @@ class Greeting:
         answer = self._introduce(frame.sender.name)  # as it was before: so both sides see the same
         self._met(frame.sender, hello.introduction, source if is_stranger else "")
         return answer
+
+    def _compare_disks(self, sender: Process) -> str:
+        """Say that `sender` is not the voter of its name; "" if it is, or may be.
+
+        To be called after its introduction, which may name newer members. The machine is refused, so that it neither
+        counts as heard nor takes the connection of a voter that still runs.
+        """
+        return f"{sender.name} has another disk than the cluster knows" if self._has_other_disk(sender) else ""
 
     def _compare_epochs(self, frame: Frame) -> str:
         """Say that a peer, which has proven who it is, is of another epoch; "" if it is not."""

@@ -101,6 +101,7 @@ class Transport:
         superseded: Callable[[str, int], None] = lambda peer, epoch: None,
         introduce: Callable[[str], Introduction] = lambda peer: Introduction(),
         object_to: Callable[[Introduction | None], str] = lambda introduction: "",
+        has_other_disk: Callable[[Process], bool] = lambda sender: False,
         met: Callable[[Process, Introduction, str], None] = lambda sender, introduction, source: None,
         secret_hash: str = "",
         listed: Mapping[str, Endpoint] | None = None,
@@ -117,6 +118,7 @@ class Transport:
         :param superseded: called with the name of a peer and its epoch when that is later than this member's.
         :param introduce: returns how this member introduces itself now to a peer, given its name.
         :param object_to: says why a member that introduces itself so cannot be spoken with, or "".
+        :param has_other_disk: says whether a machine has the name of a voter, and is not that voter.
         :param met: called with a sender, its introduction, and its address; the address is empty for a peer or a proven
             name.
         :param secret_hash: by which peers are to believe that this process is dead.
@@ -129,7 +131,14 @@ class Transport:
         """
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
-        self._greeting = Greeting(identity, introduce=introduce, met=met, superseded=superseded, object_to=object_to)
+        self._greeting = Greeting(
+            identity,
+            introduce=introduce,
+            met=met,
+            superseded=superseded,
+            object_to=object_to,
+            has_other_disk=has_other_disk,
+        )
         self._listed, self._admits_members = dict(listed or {}), admits_members
         self._complete_ping, self._hear_ping = complete_ping, hear_ping
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
@@ -186,6 +195,13 @@ class Transport:
                 if self._tasks is not None:
                     self._tasks.start_soon(self._keep_connected, link)
         self._admission.expect(self._addresses)
+
+    def hang_up(self, peer: str) -> None:
+        """End both connections with a peer. Each side connects again, and is checked again."""
+        link = self.links.get(peer)
+        for connection in (link.connection if link is not None else None, self._incoming.get(peer)):
+            if connection is not None:
+                connection.hang_up()
 
     def set_listed(self, listed: Mapping[str, Endpoint]) -> None:
         """Try these peers at these endpoints, too, if they do not answer at the endpoints in the log."""
@@ -452,8 +468,6 @@ class Transport:
             if not await to_thread.run_sync(self._keyring.refresh, limiter=limiter):
                 continue
             self.notes.hang_up()
-            for name, link in tuple(self.links.items()):
-                for connection in (link.connection, self._incoming.get(name)):
-                    if connection is not None:
-                        connection.hang_up()
+            for name in tuple(self.links):
+                self.hang_up(name)
                 await sleep(RENEWAL_SECONDS)

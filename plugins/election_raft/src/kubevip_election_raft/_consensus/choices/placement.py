@@ -1,9 +1,10 @@
 """Places groups on members, as leader, by the offers of the members that are there. Level-triggered.
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
-is unfit while another is fit, or serves less of it than another would, or has a hung disk while another is as fit;
-an operator asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than
-the others, keeps its groups. An overloaded member gets a group only if no member that keeps up can hold as much of it.
+is unfit while another is fit, or serves less of it than another would, or has a hung disk while another is as fit, or
+does not get the lease; an operator asked for it; or a preferred member has been back for long enough. A holder that is
+well, or no worse than the others, keeps its groups. An overloaded member gets a group only if no member that keeps up
+can hold as much of it. A member that cannot get a lease comes after all others, because it would serve nothing.
 
 Each member offers by its own file, and files differ while they are changed one after the other.
 """
@@ -81,6 +82,14 @@ class LiveMember:
     is_leaving: bool = False
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
+    #: When it last failed to get a lease, while it is on probation for that; it counts as overloaded, too. Infinity:
+    #: the member says itself that it would fail.
+    failed_at: float = -math.inf
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether this member would probably get no lease."""
+        return self.failed_at > -math.inf
 
     @classmethod
     def of(cls, process: Process, offers: Offers) -> LiveMember:
@@ -91,6 +100,7 @@ class LiveMember:
             preferring=offers.preferring,
             is_leaving=offers.is_leaving,
             is_overloaded=offers.is_overloaded,
+            failed_at=math.inf if offers.lacks_quorum else -math.inf,
         )
 
 
@@ -112,6 +122,8 @@ class Placer:
     held: Counter[str] = field(factory=Counter[str])
     #: the members that were not there at the last decision
     gone: frozenset[str] = frozenset()
+    #: by group, a placement whose member does not get the lease
+    unserved: Mapping[str, Placement] = field(factory=dict[str, Placement])
     #: when to decide again even without an event
     look_at: float = math.inf
     #: when the next part of the postponed groups moves; afterwards, when the last part did
@@ -190,6 +202,10 @@ class Placer:
                     served[group] = stopped
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer or has_hung_disk:
                     served[group] = ""
+        for group, placement in self.unserved.items():
+            if self.wanted.get(group) == placement and group not in dark:
+                dark[group] = f"{placement.process.name} did not get the lease"
+                served.pop(group, None)
         return dark, served
 
     def _decide_each(
@@ -224,7 +240,10 @@ class Placer:
             return f"{to} is stopping"
         if member.has_hung_disk:
             return f"{to} cannot write to its disk"
-        best = max(_grade(other, group) for other in live.values() if group in other.offers)
+        if member.failed_at == math.inf:
+            return f"{to} does not reach a quorum of the voters"
+        rivals = [other for other in live.values() if group in other.offers and not other.has_failed]
+        best = max((_grade(other, group) for other in rivals), default=0)
         if (grade := _grade(member, group)) < best:
             what = f"cannot hold all of {group}" if grade else f"is unfit for {group}, or drained"
             return f"{to} {what}, and would give it away again"
@@ -273,7 +292,7 @@ class Placer:
         """Return where a group goes although its holder is there and stands for it."""
         others = [member for member in candidates if member is not holder]
         mine = _grade(holder, group)
-        fit = [member for member in others if _grade(member, group) > mine]
+        fit = [member for member in others if _grade(member, group) > mine and not member.has_failed]
         if (best := _choose(group, fit, load)) is not None:
             due = self._moved_unfit_at.get(group, -math.inf) + UNFIT_MOVE_SECONDS
             if now < due:
@@ -350,7 +369,8 @@ def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | 
     for member in live:
         if (offer := member.offers.get(group)) is not None:
             rank = _rank(member, offer) if offer.prefer else 0
-            cost = -_grade(member, group), member.is_overloaded, rank, load.get(member.process.name, 0)
+            held = load.get(member.process.name, 0)
+            cost = member.failed_at, -_grade(member, group), member.is_overloaded, rank, held
             if lowest is None or cost < lowest:
                 best, lowest = member, cost
     return best

@@ -31,6 +31,9 @@ from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeov
 from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
+#: A request names the groups that have had no lease for so long.
+UNHELD_SECONDS = 1.0
+
 
 class Holder:
     """The groups that one process holds or asks for."""
@@ -238,7 +241,18 @@ class Holder:
             del self._asked[round_]
         self.round += 1
         self._asked[self.round] = now, now + self._span
-        return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims)
+        unheld = self.list_unheld(now)
+        return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims, unheld=unheld)
+
+    def ask_for_nothing(self) -> PromiseRequest:
+        """Return a request that only tests the voters. Its answers count for no lease, and shorten no promise."""
+        self.round += 1
+        return PromiseRequest(round=self.round, seconds=0.0, claims=())
+
+    def list_unheld(self, now: float) -> tuple[str, ...]:
+        """Return the groups that have waited for a lease for longer than a failover takes."""
+        waiting = [lot for lot in self._lots.apart if not lot.tenure and now > lot.takeover.stood_at + UNHELD_SECONDS]
+        return tuple([group for lot in waiting for group in lot.claims])
 
     def answer(self, voter: str, response: PromiseResponse, now: float) -> None:
         """Count a voter's answer, if it is for a recent round of this process.

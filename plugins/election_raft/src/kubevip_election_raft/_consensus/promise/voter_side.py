@@ -123,6 +123,10 @@ class Promises:
         """Promise nothing to any member but `name` before `until`: an earlier run of that member may still hold."""
         self._reserved_for, self._reserved_until = name, until
 
+    def is_silent(self, now: float) -> bool:
+        """Return whether this voter refuses claims because of promises that an earlier run may have given."""
+        return now < max(self.silent_until, self._reserved_until)
+
     def holder(self, group: str, now: float) -> Process | None:
         """Return the process to which `group` is promised."""
         promise = self._given.get(group)

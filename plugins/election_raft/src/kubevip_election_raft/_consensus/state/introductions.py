@@ -17,7 +17,7 @@ import enum
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction
@@ -50,12 +50,14 @@ class ReceivedIntroduction:
     """The newest introduction of a member, or of a machine that wants to be one.
 
     `source`: the address that it came from; empty when the name was proven, or the address is that of a member.
+    `first_at`: when the same process introduced itself for the first time. A refused machine comes again and again.
     """
 
     process: Process
     introduction: Introduction
     source: str
     at: float
+    first_at: float = field(default=Factory(lambda self: self.at, takes_self=True))
 
 
 class Introductions:
@@ -74,7 +76,9 @@ class Introductions:
         """Record the newest introduction of a machine."""
         name = met.process.name
         self.count, self._noted_at = self.count + 1, met.at
-        self._met.pop(name, None)
+        before = self._met.pop(name, None)
+        if before is not None and before.process == met.process:
+            met = evolve(met, first_at=before.first_at)
         self._met[name] = met
         kept = {record.name for record in self.listed}
         strangers = [name for name in self._met if name not in kept and name not in self.known]
@@ -128,9 +132,9 @@ class Introductions:
         met = self._met.get(name)
         return met.introduction.guests is not None if met is not None else None
 
-    def with_another_disk(self, disk_ids: Mapping[str, int]) -> Iterator[str]:
-        """Return the members that came last with another disk id than the known one (0: none)."""
-        return (name for name, met in self._met.items() if disk_ids.get(name, 0) not in (0, met.process.disk_id))
+    def find(self, name: str) -> ReceivedIntroduction | None:
+        """Return the newest introduction under `name`; None if no such machine came."""
+        return self._met.get(name)
 
     # Members without state
 

@@ -61,6 +61,11 @@ class Log:
         roster = self._find_roster()
         return roster.members_index, roster.members
 
+    def list_proposed_voters(self) -> list[MemberRecord]:
+        """Return the voters of all lists that are not known to be committed."""
+        commands = [entry.command for entry in self.between(self.commit, self.last_index)]
+        return [record for it in commands if isinstance(it, SetMembers) for record in it.members]
+
     def guests(self) -> tuple[MemberRecord, ...]:
         """Return the members that do not vote, as the newest entries have them, committed or not."""
         return self._find_roster().guests

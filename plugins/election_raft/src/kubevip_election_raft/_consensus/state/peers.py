@@ -22,7 +22,7 @@ class Peer:
     the version that it has by now. `fitness` is its lowest fitness among them, or NO_CANDIDATE; `fitness_among_guests`
     how fit it is to lead where there are guests. `promise_seconds`: how long the promises are that it asks for; 0 if it
     never did. `placed_at`: when a leader decided last that it is to hold something; since then it is to be heard asking
-    for promises.
+    for promises. `unheld` are the groups for which it waits in vain, by its last request.
     """
 
     heard_at: float = -math.inf
@@ -30,6 +30,7 @@ class Peer:
     here_since: float = math.inf
     promise_seconds: float = 0.0
     placed_at: float = -math.inf
+    unheld: tuple[str, ...] = ()
     process: Process | None = None
     offers: Offers | None = None
     offers_version: int = 0

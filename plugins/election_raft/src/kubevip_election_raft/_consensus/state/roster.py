@@ -14,7 +14,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.state.introductions import Introductions, Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
-from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._consensus.values.entries import NO_DISK, MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Introduction, Offers
 
 
@@ -128,9 +128,13 @@ class Roster:
     @property
     def may_vote(self) -> bool:
         """Whether every vote that this member has given is on its disk."""
-        # A member that begins anew in a later epoch votes for those that were kept: it has given no vote in that one.
-        begins_anew = self.membership is Membership.STRANGER and not self.is_new and self._log.members()[0] == 0
-        return self.membership is Membership.MEMBER or begins_anew or self._is_named
+        # A member that joins a later epoch votes for those that were kept: it has given no vote in that epoch.
+        return self.membership is Membership.MEMBER or self.joins_epoch or self._is_named
+
+    @property
+    def joins_epoch(self) -> bool:
+        """Whether this member has put its state aside for a later epoch, and has no entry of that epoch yet."""
+        return self.membership is Membership.STRANGER and not self.is_new and self._log.members()[0] == 0
 
     @property
     def leads_for_others(self) -> bool:
@@ -151,6 +155,11 @@ class Roster:
         return self._log.agreed.members or self._seeds
 
     @property
+    def _possible_voters(self) -> tuple[MemberRecord, ...]:
+        """The voters of every list that may be the committed one. After a restart a member does not know which is."""
+        return (*self.agreed_voters, *self._log.list_proposed_voters())
+
+    @property
     def has_candidate_peer(self) -> bool:
         """Whether another voter would lead, by its last offers."""
         return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
@@ -167,10 +176,24 @@ class Roster:
         """Return whether the log names this very `sender`, so that the entries on its disk count."""
         return self._disk_ids.get(sender.name) == sender.disk_id
 
-    def is_agreed_voter(self, sender: Process) -> bool:
-        """Return whether the committed list names `sender`, which has proven its name."""
-        records = [it for it in self.agreed_voters if it.name == sender.name]
+    def may_lead(self, sender: Process) -> bool:
+        """Return whether a list that may be the committed one names `sender`, which has proven its name."""
+        records = [it for it in self._possible_voters if it.name == sender.name]
         return any(it.disk_id in (0, sender.disk_id) and self.introductions.is_proven(it) for it in records)
+
+    def has_other_disk(self, sender: Process) -> bool:
+        """Return whether `sender` has the name of a voter, but not that voter's disk."""
+        if all(it.name != sender.name or it.disk_id in (0, sender.disk_id) for it in self.records):
+            return False
+        return all((it.name, it.disk_id) != sender.member for it in self._possible_voters)
+
+    def is_of_other_cluster(self, introduction: Introduction) -> bool:
+        """Return whether the sender has state that names no disk of this cluster.
+
+        Reinstalled machines bootstrap such a cluster if they are a majority, and reach no member that has state.
+        """
+        disk_ids = {self.process.disk_id, *[record.disk_id for record in self.records]} - {0, NO_DISK}
+        return introduction.has_state and disk_ids.isdisjoint(record.disk_id for record in introduction.members)
 
     # Introductions
 
@@ -240,6 +263,8 @@ class Roster:
         is_newest = self._is_later(met) and newer.members_index >= self._newer_index
         if not is_newest or not (may_return or self._is_listed_by(met)) or newer.members == self.records:
             return False
+        if not may_return and self.has_other_disk(met.process) and self.is_of_other_cluster(newer):
+            return False  # the two logs have nothing in common
         addresses = {(record.name, record.address) for record in (*self.records, *self.introductions.listed)}
         if met.source and (met.process.name, met.source) not in addresses:
             return False

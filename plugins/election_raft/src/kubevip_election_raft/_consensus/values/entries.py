@@ -40,6 +40,9 @@ KEY = {"key": True}
 #: A member's incarnation is that of its process times this, plus how often the process has opened the election before.
 OPENINGS_PER_PROCESS = 1_000_000
 
+#: The disk id of a voter that is being replaced. No machine has it, so the voter's place in the quorum stays empty.
+NO_DISK = HIGHEST_COUNT
+
 #: A member is a name and a disk id. A reinstalled machine keeps its name, and counts its incarnations from 1 again.
 Member = tuple[str, int]
 

@@ -69,6 +69,11 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
     )
 
 
+def without_state(saved: Saved) -> Saved:
+    """Return the state with which a member starts again as a newcomer. It still keeps silent for its promises."""
+    return Saved(hard_state=HardState(promise_seconds=saved.hard_state.promise_seconds, epoch=saved.hard_state.epoch))
+
+
 def joining(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecord]) -> Saved:
     """Return the state with which `own` waits to be taken into `epoch`: it hears `known`, and is no member itself.
 

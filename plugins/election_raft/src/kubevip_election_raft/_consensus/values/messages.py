@@ -90,12 +90,14 @@ class PromiseRequest:
     """Asks a voter to promise the sender that nobody else gets `claims` for `seconds` from receipt.
 
     It names all groups that the sender holds or is to hold. `round` counts up within a process; an answer names it,
-    because only the time of *sending* counts for the sender.
+    because only the time of *sending* counts for the sender. `unheld` are the claimed groups for which the sender has
+    had no lease for a while; the leader places them elsewhere. A request without claims only tests the voters.
     """
 
     round: int = field(validator=COUNT)
     seconds: float = field(validator=SECONDS)
     claims: tuple[Claim, ...]
+    unheld: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)
@@ -159,7 +161,7 @@ class Offers:
 
     `is_leaving`: it keeps only the groups that no other member takes. `request`, unless it is 0, is repeated by the
     answer. `is_overloaded`: it cannot keep up, or its disk cannot, so it gets groups only as a last resort or by
-    `move`.
+    `move`. `lacks_quorum`: it hears the leader, but too few voters answer its requests, so it could hold nothing.
     """
 
     version: int = field(validator=COUNT)
@@ -167,6 +169,7 @@ class Offers:
     is_leaving: bool = False
     request: int = field(default=0, validator=COUNT)
     is_overloaded: bool = False
+    lacks_quorum: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @cached_property
     def by_group(self) -> Mapping[str, Offer]:

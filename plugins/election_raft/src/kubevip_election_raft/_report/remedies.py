@@ -1,0 +1,75 @@
+"""Tells the operator what to do about lost disks, a lost quorum, and a member that gets no lease."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.state.introductions import Membership
+
+
+def describe_other_disks(node: Node, now: float) -> Iterator[str]:
+    """Yield a notice for each machine that has the name of a voter, and another disk."""
+    lost_disks = node.lost_disks
+    for name in lost_disks.list_duplicates(now):
+        yield f"a second machine uses the name {name}, and is refused. Stop kubevip there, or give it another name"
+    for name in () if lost_disks.cost_quorum else lost_disks.list_reinstalled():
+        if name in lost_disks.list_in_other_cluster():
+            yield f"{name} has the state of another cluster. {_describe_reset(name)}"
+        elif lost_disks.has_certificates:
+            yield f"{name} lost its disk, or is new hardware. It joins again by itself, if the others have a quorum"
+        else:
+            yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
+
+
+def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = False) -> str:
+    """Name the remedy for a cluster without a quorum; "" if it has one, or this member has never been part of it."""
+    roster = node.roster
+    lost_disks = node.lost_disks
+    has_part = roster.membership in (Membership.MEMBER, Membership.GUEST, Membership.REPLACED)
+    present = lost_disks.list_present(now)
+    if node.state.leader is not None or not has_part or len(present) >= roster.quorum:
+        return ""
+    if not roster.is_new and len(others := lost_disks.list_in_other_cluster()) >= roster.quorum:
+        return f"{_join(others)} have formed a new cluster. {_describe_reset(node.process.name)}"
+    if is_in_kubernetes:
+        remedy = "empty the Secret that has the cluster's key (see 'Most voters are lost for good' in the manual)"
+    else:
+        kept = present or ["NAME"]
+        where = present[0] if present else "a member that has its disk"
+        where = node.process.name if node.process.name in present else where
+        remedy = (
+            f"stop kubevip on {where}, run `kubevip raft recover --keep {','.join(kept)}` there, and start it again"
+        )
+    if not lost_disks.cost_quorum:
+        reinstalled = lost_disks.list_reinstalled()
+        absent = _join([name for name in roster.members if name not in present and name not in reinstalled])
+        return f"the cluster has no quorum without {absent}. If {absent} cannot come back and will stay off: {remedy}"
+    cause = f"the cluster has no quorum, because the disks of {_join(lost_disks.list_reinstalled())} are lost"
+    if lost_disks.has_certificates and not roster.most_voters:
+        return (
+            f"{cause}. It forms again by itself when all members run and their files list them all. Otherwise {remedy}"
+        )
+    return f"{cause}. To recover it, {remedy}"
+
+
+def describe_lease_failures(node: Node) -> Iterator[str]:
+    """Yield a notice if this member could not get a lease and, on the leader, for each member that did not get one."""
+    if node.roster.offers.lacks_quorum:
+        yield (
+            f"{node.process.name} cannot take over, because too few voters answer its requests. "
+            "Check its connections to the other members"
+        )
+    for process in node.placing.watchdog.on_probation if node.placing is not None else ():
+        yield (
+            f"{process.name} did not get the lease of a group that was placed on it, so other members are preferred "
+            f"for a while. Run `kubevip doctor` on {process.name}"
+        )
+
+
+def _describe_reset(name: str) -> str:
+    return f"To let {name} join, stop kubevip there, remove raft/state from its state directory, and start it again"
+
+
+def _join(names: Sequence[str]) -> str:
+    return " and ".join(sorted(names)) if len(names) == 2 else ", ".join(sorted(names))
