@@ -88,6 +88,15 @@ def test_chaos_finds_a_dead_node_that_keeps_its_address(
 
 
 @pytest.mark.netns
+def test_chaos_does_not_stop_a_node_that_is_still_stopping(outcome) -> None:
+    frozen = Step(at=0.0, fault="freeze", node="n1", until=1.0)
+    first = Step(at=0.1, fault="term", node="n1", until=0.2)
+    second = Step(at=0.5, fault="term", node="n1", until=3.0)
+
+    assert outcome([frozen, first, second])["ended"] == []
+
+
+@pytest.mark.netns
 def test_chaos_names_the_round_after_which_nobody_answers(outcome, tmp_path) -> None:
     never_restored = [Step(at=0.0, fault="cut", node=node) for node in NODES]
     report = outcome([], [*never_restored, Step(at=1.0, fault="move", node="n1", others=("n2",))], [], timeout=1.0)

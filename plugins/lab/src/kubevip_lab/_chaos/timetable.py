@@ -62,6 +62,9 @@ class Timetable:
 
     def _inject(self, step: Step, now: float) -> None:
         self.say(str(step))
+        if step.fault in _STOPS and step.node in self.down:
+            self.say(f"  left out: {step.node} is still stopping")  # one start would come before the other repair
+            return
         if step.until is not None:
             self._plan(max(step.until, now), step, is_repair=True)
         try:
