@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip_lab._chaos.checks import plan_edit
+from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import other_address
 from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
 
@@ -104,13 +105,21 @@ def _flush(cluster: Cluster, this: Round) -> None:
 
 
 def _delete_interface(cluster: Cluster, this: Round) -> None:
+    """Without its second interface a node is unfit and still heard. Without its first one it is also cut off."""
     network = cluster.lab.network
     node = this.nodes[0]
-    cluster.say(f"deleting the interface of {node}")
-    network.unplug(node)
-    cluster.wait_until_served(without=this.nodes)
-    cluster.say(f"creating the interface of {node} again")
-    network.plug(network.hosts[node])
+    for device in (SECOND_DEVICE, DEVICE):
+        if this.is_holder:
+            move_address(cluster, this.address, node)
+        cluster.say(f"deleting the interface {device} of {node}")
+        network.delete_device(node, device)
+        cluster.wait_until_served(without=this.nodes)
+        cluster.say(f"creating the interface {device} of {node} again")
+        if device == DEVICE:
+            network.plug(network.hosts[node])
+        else:
+            network.add_second_device(node)
+        cluster.wait_until_ready()
 
 
 def _change_addresses(cluster: Cluster, this: Round) -> None:
@@ -120,7 +129,7 @@ def _change_addresses(cluster: Cluster, this: Round) -> None:
         address = other_address(network.hosts[node].address)
         cluster.say(f"{node} gets the address {address}")
         cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: address})
-        network.unplug(node)
+        network.delete_device(node)
         network.plug(evolve(network.hosts[node], address=address))
     cluster.write_files()
     cluster.start(this.nodes)
@@ -164,7 +173,7 @@ def _reinstall(cluster: Cluster, this: Round, *, is_new_hardware: bool = False) 
     cluster.erase_disks([node])
     if is_new_hardware:
         host = network.hosts[node]
-        network.unplug(node)
+        network.delete_device(node)
         network.plug(evolve(host, mac=f"02:{this.number % 256:02x}{host.mac[5:]}"))
     cluster.power_on([node])
     if cluster.setup.election == "raft" and (is_new_hardware or not _rejoins_by_itself(cluster)):

@@ -183,7 +183,7 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Play rounds of random faults and maintenance; always write the picture."""
     seed = int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed
     is_vrrp = args.election == "vrrp"  # one virtual router elects for one group
-    what = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp)
+    what = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp, has_second_device=True)
     what = evolve(what, more_balancers=tuple(balancer.write(what) for balancer in plan_balancers(what)[1:]))
     show.report_progress(look_at_machine(directory).describe())
     with _lab(args, what, directory, show.report_progress) as lab:

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 
 IPV6_SUBNET = IPv6Network("fd77::/64")
 DEVICE = "e0"
-"""The one network device of every host, beside `lo`."""
+"""The network device of every host, beside `lo`."""
+SECOND_DEVICE = "e1"
+"""The device on a second switch, which only nodes have, and only if the plan says so."""
 
 
 @frozen(kw_only=True)

@@ -40,7 +40,8 @@ class Plan:
     listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
     follows an nginx on the nodes, by a health check. `uses_vrrp`: kubevip elects by VRRP, and keepalived has its
     interval. `is_routed`: the nodes announce by BGP, to a router between them and the client. `more_balancers` are
-    lines of the native format. `has_ipv6`: the backends, too, have addresses of IPv6.
+    lines of the native format. `has_ipv6`: the backends, too, have addresses of IPv6. `has_second_device`: each group
+    also has an address on a second device of the nodes.
     """
 
     nodes: dict[str, IPv4Address]
@@ -59,6 +60,7 @@ class Plan:
     is_routed: bool = False
     more_balancers: tuple[str, ...] = ()
     has_ipv6: bool = False
+    has_second_device: bool = False
 
 
 def plan(
@@ -100,9 +102,10 @@ class Lab:
         return self.network.hosts[WATCHER]
 
     def add_spare(self) -> str:
-        """Add the host of one more node, on which nothing runs; return its name."""
+        """Add the host of one more node, with a second device, on which nothing runs; return its name."""
         name = f"n{len(self.nodes) + 1}"
         self.network.add_host(name, SUBNET[_FIRST_NODE + len(self.nodes)])
+        self.network.add_second_device(name)
         self.nodes = (*self.nodes, name)
         return name
 
@@ -120,6 +123,8 @@ def open_lab(what: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Ge
     with open_network(is_filtered=what.is_filtered) as network:
         for name, address in what.nodes.items():
             network.add_host(name, address)
+            if what.has_second_device:
+                network.add_second_device(name)
         for name, address in {CLIENT: SUBNET[2], WATCHER: SUBNET[3], **what.backends}.items():
             network.add_host(name, address)
         if what.vip.version == 6 or what.has_ipv6:

@@ -23,7 +23,7 @@ from pyroute2.nftables.main import NFTables
 
 from kubevip.errors import KubevipError, NotPermittedError
 from kubevip_lab._network import kernel
-from kubevip_lab._network.host import DEVICE, IPV6_SUBNET, Host
+from kubevip_lab._network.host import DEVICE, IPV6_SUBNET, SECOND_DEVICE, Host
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable
@@ -46,6 +46,7 @@ _SETTINGS = {
 _ETH_P_ARP = 0x0806
 _IFA_F_NODAD = 0x02  # linux/if_addr.h: the kernel asks no neighbour whether it has the address
 _BRIDGE = "switch"
+_SECOND_BRIDGE = "switch2"
 _TABLE = "lab"
 _NFPROTO_UNSPEC = 0
 _NFPROTO_INET, _NFPROTO_BRIDGE = 1, 7
@@ -86,11 +87,6 @@ class Network:
                 inside.link("set", index=device, state="up")
                 inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
         self.hosts[host.name] = host
-
-    def unplug(self, name: str) -> None:
-        """Delete the host's interface, and with it its addresses and routes."""
-        with _translated(f"delete the interface of {name}"):
-            self._route.link("del", index=self._port(name))
 
     def add_ipv6(self, name: str) -> None:
         """Give the host an IPv6 address as well."""
@@ -133,12 +129,29 @@ class Network:
         The device has no address. Linux answers ARP for an address of the host on any device. So the host answers a
         request from `spy_socket` exactly when it would answer on its link, be that up or not.
         """
-        with _translated(f"give {name} a second device"):
-            port, host = f"spy-{name}", self.hosts[name]
-            self._route.link("add", ifname=port, kind="veth", peer={"ifname": "spy", "net_ns_fd": host.namespace})
+        self._add_device(name, "spy")
+
+    def add_second_device(self, name: str) -> None:
+        """Connect the host to the second switch, which no fault touches. The device has no address."""
+        self._add_device(name, SECOND_DEVICE)
+        with _translated(f"connect {name} to the second switch"):
+            if not self._route.link_lookup(ifname=_SECOND_BRIDGE):
+                self._route.link("add", ifname=_SECOND_BRIDGE, kind="bridge", state="up")
+            self._route.link("set", index=self._port(f"{SECOND_DEVICE}-{name}"), master=self._port(_SECOND_BRIDGE))
+
+    def _add_device(self, name: str, device: str) -> None:
+        with _translated(f"give {name} the device {device}"):
+            port = f"{device}-{name}"
+            host = self.hosts[name]
+            self._route.link("add", ifname=port, kind="veth", peer={"ifname": device, "net_ns_fd": host.namespace})
             self._route.link("set", index=self._port(port), state="up")
             with host.netlink() as inside:
-                inside.link("set", index=inside.link_lookup(ifname="spy")[0], state="up")
+                inside.link("set", index=inside.link_lookup(ifname=device)[0], state="up")
+
+    def delete_device(self, name: str, device: str = DEVICE) -> None:
+        """Delete a device of the host, and with it its addresses and routes."""
+        with _translated(f"delete the device {device} of {name}"), self.hosts[name].netlink() as inside:
+            inside.link("del", index=inside.link_lookup(ifname=device)[0])
 
     def spy_socket(self, name: str) -> socket.socket:
         """Return a new socket for ARP at the other end of the device that `add_spy` made."""
@@ -160,11 +173,11 @@ class Network:
         """Remove every address that the host was not built with, as a reboot would."""
         host = self.hosts[name]
         with _translated(f"take addresses off {name}"), host.netlink() as inside:
-            device = inside.link_lookup(ifname=DEVICE)[0]
-            for message in [*inside.get_addr(index=device)]:
+            devices = [*inside.link_lookup(ifname=DEVICE), *inside.link_lookup(ifname=SECOND_DEVICE)]
+            for message in [it for device in devices for it in inside.get_addr(index=device)]:
                 address = ip_address(message.get_attr("IFA_ADDRESS"))
                 if address not in (host.address, host.ipv6_address) and not address.is_link_local:
-                    inside.addr("del", index=device, address=str(address), prefixlen=message["prefixlen"])
+                    inside.addr("del", index=message["index"], address=str(address), prefixlen=message["prefixlen"])
 
     def flush_firewall(self, name: str) -> None:
         """Delete all of the host's tables in nf_tables, by the request that `nft flush ruleset` sends."""
@@ -231,13 +244,14 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
             # A namespace goes with its last descriptor and process, its devices with it, but not at once: delete the
             # devices here now, so that another network can be built.
             for host in network.hosts.values():
-                for name in (host.name, f"spy-{host.name}"):
+                for name in (host.name, f"spy-{host.name}", f"{SECOND_DEVICE}-{host.name}"):
                     for index in plain.link_lookup(ifname=name):
                         with suppress(NetlinkError):
                             plain.link("del", index=index)
                 os.close(host.namespace)
-            with suppress(NetlinkError):
-                plain.link("del", index=network._bridge)
+            for index in (network._bridge, *plain.link_lookup(ifname=_SECOND_BRIDGE)):
+                with suppress(NetlinkError):
+                    plain.link("del", index=index)
 
 
 def _set_filter(is_on: bool) -> None:

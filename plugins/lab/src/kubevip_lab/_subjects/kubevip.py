@@ -13,7 +13,7 @@ from kubevip.control import Client
 from kubevip.errors import ControlError, KubevipError, NoDaemonError
 from kubevip.status import ServiceDetail, read_row, read_status
 from kubevip_lab._network.daemon import Daemon, command_line
-from kubevip_lab._network.host import DEVICE
+from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
 from kubevip_lab._network.subject import Subject
 from kubevip_lab._subjects.bird import NODE_AS, ROUTER_ADDRESS, ROUTER_AS
@@ -349,7 +349,7 @@ def native_file(
         if pki is not None:
             lines.append(f"    pki: {pki}")
     if election == "vrrp":
-        lines += ["elections:", f"  vrrp: {{id: 77, members: [{members}]}}"]
+        lines += ["elections:", f"  vrrp: {{id: 77, interface: {DEVICE}, members: [{members}]}}"]
     if etcd is not None:
         lines += ["elections:", f"  etcd: {{endpoints: {etcd}}}"]
     if kubeconfig is not None:
@@ -372,6 +372,9 @@ def native_file(
         "virtualIPs:",
         *(f"- {{name: {name}, address: {vip}, {where}, group: {groups[name]}}}" for name, vip in vips.items()),
     ]
+    for number, group in enumerate(dict.fromkeys(groups.values()) if plan.has_second_device else ()):
+        where = f"address: 10.79.{number}.1/24, interface: {SECOND_DEVICE}"
+        lines.append(f"- {{name: {group}-second, {where}, group: {group}}}")
     if not plan.backends:
         return "\n".join(lines) + "\n"
     lines += [
