@@ -67,9 +67,10 @@ def plan_rounds(
         yield planner.plan(next(numbers), "faults")
     while any(planner.find_candidates(action) for action in deck):
         random.shuffle(deck)
-        for action in deck:
-            if planner.find_candidates(action):
-                yield planner.plan(next(numbers), action)
+        left = [*deck]
+        while action := next(filter(planner.find_candidates, left), None):  # a rollback waits for an upgrade
+            left.remove(action)
+            yield planner.plan(next(numbers), action)
 
 
 @define
