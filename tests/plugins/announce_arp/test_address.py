@@ -102,13 +102,29 @@ class LateKernel(StuckKernel):
         return Outcome() if self.renewals else None
 
 
-def announcer(state_dir: Path, kernel: StuckKernel) -> AddressAnnouncer:
+class ListingKernel(StuckKernel):
+    """Lists the addresses that are on the device. It may fail to write the fence, or to remove addresses."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.addresses: set[object] = set()
+        self.fence_error = ""
+        self.removal_error = ""
+
+    def carry_out(self, work: Work) -> Outcome:
+        self.addresses.update(place.address for place in work.put)
+        still_up = {place.address: self.removal_error for place in work.lower if self.removal_error}
+        self.addresses.difference_update(place.address for place in work.lower if place.address not in still_up)
+        return Outcome(opened=work.renew, still_up=still_up, fence_error=self.fence_error)
+
+
+def announcer(state_dir: Path, kernel: StuckKernel, unfenced: str = "") -> AddressAnnouncer:
     return AddressAnnouncer(
         host=make_host(state_dir),
         devices=cast("Devices", OneDevice()),
         kernel=cast("Kernel", kernel),
         table="t",
-        unfenced="",
+        unfenced=unfenced,
         renew_seconds=1.0,
         conflict_probe=None,
         find_instances=lambda addresses: OtherInstances(frozenset(), {}),
@@ -215,3 +231,22 @@ async def test_health_is_degraded_while_the_fence_stays_shut(tmp_path: Path) -> 
                 running.cancel_scope.cancel()
     reason = "192.0.2.1 is silent: its fence could not be opened in time; is this machine overloaded?"
     assert healths == [Health(), Health(level=Level.DEGRADED, reason=reason), Health()]
+
+
+@pytest.mark.parametrize("removal_error", ["", "Operation not permitted"], ids=["removed", "stuck"])
+@pytest.mark.parametrize("fence", ["absent", "failing"])
+async def test_unfenced_address_is_silent_only_once_removed(tmp_path: Path, fence: str, removal_error: str) -> None:
+    kernel = ListingKernel()
+    address = announcer(tmp_path, kernel, unfenced="no nf_tables" if fence == "absent" else "")
+    tenure = Tenure("api", 1, math.inf)
+    async with create_task_group() as tg:
+        tg.start_soon(address.run)
+        async with address.announce(API, tenure, tell):
+            assert kernel.addresses == {API.address}
+            kernel.fence_error = "No buffer space available" if fence == "failing" else ""
+            kernel.removal_error = removal_error
+            is_silent = await address.silence_all([tenure])
+            remaining = set(kernel.addresses)
+            kernel.removal_error = ""
+        tg.cancel_scope.cancel()
+    assert (is_silent, remaining) == ((False, {API.address}) if removal_error else (True, set()))
