@@ -355,3 +355,16 @@ def test_addresses_that_differ_only_in_their_zone_can_both_go():
     cluster.allocator.set_node("n1", ())
     cluster.put("shop/a")
     assert cluster.addresses("shop/a") == "10.0.0.8"
+
+
+@pytest.mark.parametrize("names", [("shop/old", "shop/new"), ("shop/new", "shop/old")])
+def test_older_service_cannot_take_a_given_address(names):
+    """Another controller has written the same address into the status of an older Service."""
+    cluster = Cluster(cidr_shop="10.0.0.8/31")
+    cluster.put("shop/new", created="2")
+    assert cluster.addresses("shop/new") == "10.0.0.8"
+    cluster.put("shop/old", created="1")
+    cluster.services["shop/old"]["status"] = {"loadBalancer": {"ingress": [{"ip": "10.0.0.8"}]}}
+    cluster.services = {name: cluster.services[name] for name in names}
+    cluster.restart()
+    assert cluster.addresses("shop/new", "shop/old") == ["10.0.0.8", "10.0.0.9"]
