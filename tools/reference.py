@@ -188,8 +188,19 @@ def status_page() -> Iterator[str]:
         ]
         yield table(("key", "type", "meaning"), keys)
     yield "## Kinds of problems"
-    yield "These are the core's values of `kind`. Plugins add their own."
+    yield "These are the core's values of `kind`."
     yield table(("kind", "meaning"), ((f"`{it}`", remarks(ProblemKind)[it.name]) for it in ProblemKind))
+    yield "Plugins add these kinds."
+    yield table(("kind", "provider", "meaning"), list_plugin_problems())
+
+
+def list_plugin_problems() -> Iterator[tuple[str, str, str]]:
+    """Yield each kind of problem that a provider declares, with the provider's name and the meaning."""
+    registry = PluginRegistry.load(None)
+    for kind in Kind:
+        for name, provider in sorted(registry.providers(kind).items()):
+            for problem, meaning in provider.problem_kinds.items():
+                yield f"`{problem}`", f"{kind.value} `{name}`", meaning
 
 
 def row_types(kind: Any) -> Iterator[Any]:

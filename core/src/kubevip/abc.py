@@ -424,6 +424,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     the source's section if they have no line. A virtual IP that is `incomplete` is shown as one whose address comes
     later.
     """
+    problem_kinds: Mapping[str, str] = field(factory=dict[str, str])
+    """The kinds of problem that an instance reports in `problem_details` of its status, and what each means."""
     cleanup: Callable[[str, Path], Sequence[str]] | None = None
     """`cleanup(instance, state_dir)` removes the leftovers of a dead process of that instance.
 

@@ -21,7 +21,7 @@ DIGEST_LENGTH = 8
 
 
 class ProblemKind(StrEnum):
-    """The kinds of problems that the core finds. Plugins report further kinds, in `ServiceDetail.problem_details`."""
+    """The kinds of problems that the core finds. Plugins declare further kinds in `Provider.problem_kinds`."""
 
     CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in force.
     CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.

@@ -47,12 +47,18 @@ def describe_agent(config: DhcpAgentConfig, outlook: Outlook) -> Description:
     return Description(lines=(f"gets addresses by DHCP for up to {config.most_leases} Services that ask for 0.0.0.0",))
 
 
+_PROBLEM_KINDS = {
+    "no-lease": "No DHCP server has given this node the address.",
+    "lease-not-renewed": "No DHCP server renews the lease. The address stays until the lease ends.",
+}
+
 SOURCE = Provider(
     name="dhcp",
     summary="Virtual IPs whose addresses a DHCP server chooses",
     config=DhcpSourceConfig,
     open=open_source,
     describe=describe_source,
+    problem_kinds=_PROBLEM_KINDS,
     foresee=lambda config: make_desired(config, {}),
 )
 
@@ -63,6 +69,7 @@ AGENT = Provider(
     config=DhcpAgentConfig,
     open=open_agent,
     describe=describe_agent,
+    problem_kinds=_PROBLEM_KINDS,
     variables={"--kubeconfig": "KUBECONFIG"},
 )
 

@@ -55,6 +55,8 @@ def cleanup_route(instance: str, state_dir: Path) -> Sequence[str]:
     return clean_up(state_dir)
 
 
+_WORKER_PROBLEM_KINDS = {"route-worker-down": "The process that announces the routes does not run."}
+
 BGP = Provider(
     name="bgp",
     summary="Announce virtual IPs to routers by BGP, with BFD",
@@ -63,6 +65,11 @@ BGP = Provider(
     open=open_bgp,
     describe=describe_bgp,
     examine=examine_bgp,
+    problem_kinds={
+        "peer-down": "A BGP session is down.",
+        "peer-degraded": "A BGP session is up, but lacks BFD or an address family.",
+        **_WORKER_PROBLEM_KINDS,
+    },
     stays_open=lambda config: True,  # the first address finds the peerings up, and the last one does not end them
 )
 
@@ -72,6 +79,7 @@ ROUTE = Provider(
     config=RouteConfig,
     open=open_route,
     describe=describe_route,
+    problem_kinds=_WORKER_PROBLEM_KINDS,
     claims=lambda config: f"routing table {config.table} with protocol {config.protocol}",
     cleanup=cleanup_route,
 )

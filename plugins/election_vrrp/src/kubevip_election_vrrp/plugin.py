@@ -44,6 +44,13 @@ VRRP = Provider(
     describe=describe_vrrp,
     examine=examine_vrrp,
     is_exclusive=False,
+    problem_kinds={
+        "vrrp-gateway": "The gateway does not answer, so this node is unfit.",
+        "vrrp-mismatch": "Another router with the same ID has different settings.",
+        "vrrp-password": "The password file cannot be used. The previous password stays in use.",
+        "vrrp-stranger": "This node is not listed in `members`.",
+        "vrrp-unheard": "This node cannot send advertisements.",
+    },
 )
 
 

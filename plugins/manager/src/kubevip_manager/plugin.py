@@ -57,6 +57,7 @@ SOURCE = Provider(
     summary="Follow a host name, balance API servers, label the Node and clear up, as kube-vip's settings ask",
     config=ManagerConfig,
     open=open_source,
+    problem_kinds={"host-name": "The host name of the virtual IP cannot be resolved."},
 )
 
 
