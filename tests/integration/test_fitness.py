@@ -1,209 +1,35 @@
-"""Every kind of problem against every election: the node that can serve holds, and a shared fault moves nothing.
-
-Three nodes stand behind BIRD. Each election has a group, an address and a load balancer in the same daemons, so one
-fault tries all elections at once. A node's backend is on its own loopback, and answers with the node's name.
-"""
+"""Every kind of problem against every election: the node that can serve holds, and a shared fault moves nothing."""
 
 import os
+import signal
 import socket
 import subprocess
-import threading  # noqa: TID251 -- the test is synchronous
 import time
-from contextlib import ExitStack, suppress
-from types import SimpleNamespace
+from contextlib import ExitStack, contextmanager
 
 import pytest
-from tests.integration.test_kubernetes import Kubectl
-from tests.plugins.announce_bgp.network import Node, ip, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
-from tests.plugins.election_etcd import servers
+from scapy.layers.inet import IP
+from scapy.layers.vrrp import VRRPv3
+from tests.integration import test_dhcp
+from tests.integration.fitness_site import BACKEND_PORT, CHECK_PORT, NODES, ROUTE_PORT, VIPS, Site
+from tests.integration.looking import addresses
+from tests.plugins.announce_bgp.network import ip, run
+from tests.plugins.proxy_http.authority import Authority
 
+from kubevip import Kind
+from kubevip._plugins.registry import PluginRegistry
 from kubevip.status import ProblemKind
-from kubevip_k8s import NAMESPACES
-from kubevip_lab._network.daemon import find_program
-from kubevip_lab._subjects.api_server import ADDRESS, open_api_server
+from kubevip_lab._subjects.api_server import ADDRESS
 
 pytestmark = pytest.mark.timeout(400)
 
-NODES = ("n1", "n2", "n3")
-VIPS = {name: f"192.0.2.{number}" for number, name in enumerate(("raft", "k8s", "etcd", "vrrp", "anycast"), 11)}
-CHECK_PORT, BACKEND_PORT, ROUTE_PORT = 8099, 8080, 8081
+RAFT_PORT = 10000
 
 #: Longer than any holder waits before it counts a fault, and than any standby waits before it counts a rise.
 FAULT_SECONDS, RISE_SECONDS = 7.0, 4.0
 
 
-BROKEN_PROXY = """
-import attrs
-from kubevip import Provider, hookimpl
-from kubevip.errors import ProxyError
-
-@attrs.frozen
-class Config:
-    "No settings."
-
-def refuse(config, host):
-    raise ProxyError("its engine is not installed")
-
-@hookimpl
-def kubevip_proxies():
-    yield Provider(name="broken", summary="Never opens", config=Config, open=refuse, protocols=("tcp",))
-"""
-
-
-def install_broken_proxy(folder):
-    (folder / "broken.py").write_text(BROKEN_PROXY)
-    (record := folder / "broken-1.dist-info").mkdir()
-    (record / "METADATA").write_text("Metadata-Version: 2.1\nName: broken\nVersion: 1\n")
-    (record / "entry_points.txt").write_text("[kubevip]\nbroken = broken\n")
-
-
-class Answerer:
-    """Answers each connection to a port of a host with the host's name."""
-
-    def __init__(self, host, address, port):
-        with host.entered():
-            self._socket = socket.create_server((address, port), backlog=1000)
-        self._thread = threading.Thread(target=self._answer, args=(host.name.encode(),))
-        self._thread.start()
-
-    def _answer(self, name):
-        while True:
-            try:
-                connection = self._socket.accept()[0]
-            except OSError:
-                return
-            with connection, suppress(OSError):
-                connection.sendall(name)
-
-    def close(self):
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-        self._thread.join()
-        self._socket.close()
-
-
-class Site:
-    def __init__(self, folder, stack, when_unfit="demote"):
-        self.when_unfit = when_unfit
-        self.folder, self.hosts = folder, stack.enter_context(open_network(NODES))
-        self.port, self.answerers = 80, {}
-        stack.callback(lambda: [it.close() for it in self.answerers.values()])
-        self._wire()
-        install_broken_proxy(folder)
-        neighbors = [Neighbor(f"10.0.{it[1]}.2") for it in NODES]
-        self.router = stack.enter_context(open_router(Bird, self.hosts["router"], neighbors))
-        self._start_stores(stack)
-        self.nodes = {
-            name: Node(self.hosts[name], folder, "bgp,arp,raft,k8s,etcd,vrrp,tcp,checks,broken") for name in NODES
-        }
-        self.wait_for = self.nodes["n1"].wait_for
-        for name, node in self.nodes.items():
-            node.daemon.arguments[:0] = [find_program("unshare", "util-linux has it"), "--mount"]
-            node.daemon.environment = {**os.environ, "PYTHONPATH": str(folder)}
-            self.listen(name, CHECK_PORT)
-            self.listen(name, BACKEND_PORT)
-            stack.callback(node.stop)
-            self.configure(name)
-
-    def _wire(self):
-        """Give each node the device `vrrp` on a common segment, and `vips` on a link of its own."""
-        router = self.hosts["router"]
-        ip(router, f"address add {ADDRESS} dev lo", "link add lan up type bridge")
-        for name in NODES:
-            place = f"/proc/{os.getpid()}/fd/{self.hosts[name].namespace}"
-            ip(router, *(f"link add {it}-{name} up type veth peer name {it} netns {place}" for it in ("vrrp", "vips")))
-            ip(router, f"link set vrrp-{name} master lan")
-            ip(self.hosts[name], f"address add 10.7.0.{name[1]}/24 dev vrrp", "link set vrrp up", "link set vips up")
-
-    def _start_stores(self, stack):
-        router = self.hosts["router"]
-        network = SimpleNamespace(add_host=lambda *_: router)
-        self.api = stack.enter_context(open_api_server(network, self.folder, is_fake=True))
-        Kubectl(router, self.api).create(NAMESPACES, "", {"metadata": {"name": "shop"}})
-        self.etcd = servers.Member("e1", self.folder)
-        self.etcd.url = f"http://{ADDRESS}:2379"
-        stack.callback(self.etcd.kill)
-        with router.entered():
-            self.etcd.start([self.etcd])
-            servers.await_listening(self.etcd)
-
-    def configure(self, name, *, ports=(80,), balancers=(), sources=None):
-        members = [{"name": it, "address": f"10.0.{it[1]}.2"} for it in NODES]
-        peers = [{"address": f"10.0.{it[1]}.1", "asn": ROUTER_AS, "nodes": [it], "bfd": None} for it in NODES]
-        check = {"type": "tcp", "interval": "1s", "timeout": "1s", "rise": 1, "fall": 3}
-        backends = [{"address": "127.0.0.1", "port": BACKEND_PORT}]
-        at_n1, own_check = {"prefer": ["n1"], "failBack": "1s"}, {**check, "port": CHECK_PORT}
-        at_n1["whenUnfit"] = self.when_unfit
-        routed = {"interface": "vips", "announce": ["address", "bgp"]}
-        balancer = {"type": "tcp", "backends": backends, "healthCheck": {**check, "fall": 1}}
-        self.nodes[name].configure(
-            elections={
-                "raft": {"members": members, "timing": {"heartbeat": "500ms", "promise": "5s"}},
-                "k8s": {
-                    "kubeconfig": str(self.api.kubeconfig),
-                    "lease": "shop/web",
-                    "leaseDuration": "30s",
-                    "renewDeadline": "20s",
-                },
-                "etcd": {"endpoints": self.etcd.url, "ttl": "30s"},
-                "vrrp": {"id": 51, "interface": "vrrp", "interval": "2s", "members": [{"name": it} for it in NODES]},
-                "anycast": {"lease": "60s"},
-            },
-            announcers={"bgp": {"asn": NODE_AS, "peers": peers, "watchdog": "60s"}},
-            groups={
-                it: {"election": it, **({} if it == "anycast" else at_n1), "healthCheck": own_check} for it in VIPS
-            },
-            virtualIPs=[{"name": it, "address": address, "group": it, **routed} for it, address in VIPS.items()],
-            loadBalancers=[
-                {"name": f"{it}-{port}", "port": port, "proxy": "tcp", "bindTo": [it], **balancer}
-                for it in VIPS
-                for port in ports
-            ]
-            + [*balancers],
-            sources=sources or {},
-        )
-
-    def listen(self, name, port, address="127.0.0.1"):
-        self.answerers[name, port] = Answerer(self.hosts[name], address, port)
-
-    def close(self, name, port):
-        self.answerers.pop((name, port)).close()
-
-    def tenures(self):
-        """Return the holder of each group but anycast's, with its term; a group without exactly one is left out."""
-        rows = [(name, it) for name, node in self.nodes.items() for it in node.status().get("groups", ())]
-        held = {
-            it: [(name, row["term"]) for name, row in rows if row["name"] == it and row["is_leading"]] for it in VIPS
-        }
-        return {it: found[0] for it, found in held.items() if len(found) == 1 and it != "anycast"}
-
-    def ask(self, group, times=1):
-        """Return the names of the nodes that serve so many clients; "" stands for clients without an answer."""
-        names = set()
-        for _ in range(times):
-            try:
-                with self.hosts["client"].entered(), socket.create_connection((VIPS[group], self.port), 1) as client:
-                    names.add(client.recv(9).decode())
-            except OSError:
-                return names | {""}
-        return names
-
-    def wait_until_well(self):
-        def is_well():
-            rows = [it for node in self.nodes.values() for it in node.status().get("groups", ())]
-            is_held = [it["fitness"] for it in rows] == [100] * 15 and [
-                name for name, _ in self.tenures().values()
-            ] == ["n1"] * 4
-            return is_held and all("" not in self.ask(it) for it in VIPS)
-
-        self.wait_for(is_well, 90, lambda: [it.status().get("problem_details") for it in self.nodes.values()])
-
-    def kinds(self, name):
-        return {it["kind"] for it in self.nodes[name].status()["problem_details"]}
-
-
-# Each fault is a generator: it spoils some nodes, yields, and mends them.
+# Each of these faults is a generator: it breaks some nodes, yields, and repairs them.
 
 
 def fail_check(site, names):
@@ -295,36 +121,214 @@ def edit(site, names, **more):
         site.configure(name)
 
 
-#: The faults that show each kind of problem, or why the kind has none.
-TABLE = {
-    ProblemKind.GROUP_UNFIT: [fail_check, protect_state],
-    ProblemKind.VIP_FAILED: [lose_link, lose_router],
-    ProblemKind.LISTENER_FAILED: [take_port],
-    ProblemKind.BACKEND_DOWN: [lose_backends],
-    ProblemKind.ROUTE_DOWN: [lose_route],
-    ProblemKind.SOURCE_UNREAD: [add_silent_source],
-    ProblemKind.SERVICE_CLOSED: [add_broken_proxy],
-    ProblemKind.NO_MAJORITY: "the node loses its lease, so the election replaces it without any fitness",
-    ProblemKind.ELECTION_WAITS: "as without a majority",
-    ProblemKind.CONFIG_REFUSED: "the node serves by the configuration before",
-    ProblemKind.CONFIG_ITEM: "the item is left out; a node without a group does not stand for it",
-    ProblemKind.UNFENCED: "the node serves",
-    ProblemKind.ELECTION_WARNING: "the node serves",
-    ProblemKind.SERVICE_PROBLEM: "the service runs; one that cannot serve reports that for its addresses or listeners",
-    ProblemKind.VIP_DEGRADED: "only a holder can find it, so no other node is known to do better",
-    ProblemKind.LISTENER_AT_RISK: "the node serves",
-    ProblemKind.VIP_WARNING: "the node serves",
-    ProblemKind.VIP_UNHELD: "a result of the other kinds",
-    ProblemKind.MEMBER_SILENT: "about another node",
-    ProblemKind.MEMBER_UNREACHABLE: "about another node",
-    ProblemKind.MEMBER_DIFFERS: "about another node",
-    ProblemKind.NO_SPARE: "about the other nodes",
+# The faults below are context managers. They leave the node as fit as it was, or concern only some elections.
+
+
+@contextmanager
+def edited(site, names=("n1",), **more):
+    for _ in edit(site, names, **more):
+        yield
+
+
+@contextmanager
+def filtered(host, rule):
+    run(host, "nft", f"table inet fault {{ chain packets {{ type filter hook input priority 0; {rule}; }}; }}")
+    yield
+    run(host, "nft", "delete table inet fault")
+
+
+@contextmanager
+def break_file(site):
+    site.nodes["n1"].file.write_text("{")
+    yield
+    site.configure("n1")
+
+
+def add_source_of_invalid_item(site):
+    return edited(site, sources={"invalid": {}})
+
+
+@contextmanager
+def start_with_slow_announcer(site):
+    """Its command may take longer than a VRRP backup waits."""
+    vip = {"name": "slow", "address": "192.0.2.98", "group": "vrrp", "announce": ["exec"]}
+    site.nodes["n1"].stop()
+    with edited(site, vips=[vip], announcers={"exec": {"after": ["true"], "reserve": "8s"}}):
+        site.wait_until_well()
+        yield
+
+
+def turn_fence_off(site):
+    return edited(site, announcers={"address": {"fence": "off"}})
+
+
+def fail_hook(site):
+    return edited(site, observers={"exec": {"command": ["false"]}})
+
+
+@contextmanager
+def break_certificate(site):
+    certificate = Authority(site.folder).issue("shop.example")
+    backends = [{"address": "127.0.0.1", "port": BACKEND_PORT}]
+    tls = {"certificates": [{"certFile": str(certificate)}]}
+    balancer = {"name": "tls", "type": "http", "port": 443, "bindTo": [*VIPS], "backends": backends}
+    with edited(site, balancers=[balancer | {"http": {"tls": tls}}]):
+        site.wait_for(lambda: site.count_listening("n1", "tls") == len(VIPS))
+        certificate.write_text("broken")
+        yield
+
+
+def add_address_outside_subnet(site):
+    vip = {"name": "far", "address": "192.0.2.99", "group": "raft", "interface": "vrrp", "announce": ["address", "arp"]}
+    return edited(site, vips=[vip])
+
+
+@contextmanager
+def stop_other_node(site):
+    site.nodes["n3"].stop()
+    yield
+    site.configure("n3")
+
+
+def refuse_connections_to_other_node(site):
+    return filtered(site.hosts["n3"], f"ip saddr 10.0.1.2 tcp dport {RAFT_PORT} reject with tcp reset")
+
+
+@contextmanager
+def fail_checks_of_other_nodes(site):
+    for _ in fail_check(site, ["n2", "n3"]):
+        yield
+
+
+def cut_raft(site):
+    return filtered(site.hosts["n1"], "ip saddr { 10.0.2.2, 10.0.3.2 } drop")
+
+
+def cut_etcd(site):
+    return filtered(site.hosts["n1"], "tcp sport 2379 drop")
+
+
+def ask_for_bfd(site):
+    """The router has BFD turned off."""
+    return edited(site, bfd={})
+
+
+@contextmanager
+def break_route_worker(site):
+    """Python runs `sitecustomize` when it starts, so the worker ends each time it is started again."""
+    hook = site.folder / "sitecustomize.py"
+    hook.write_text("import os, sys\nif 'kubevip_announce_bgp' in str(sys.orig_argv): os._exit(1)")
+    os.kill(site.nodes["n1"].process("launch"), signal.SIGKILL)
+    yield
+    hook.unlink()
+
+
+def name_absent_gateway(site):
+    return edited(site, vrrp={"gateway": "10.7.0.99"})
+
+
+@contextmanager
+def empty_password_file(site):
+    password = site.folder / "password"
+    password.write_text("secret")
+    with edited(site, NODES, vrrp={"version": 2, "passwordFile": str(password)}):
+        site.wait_until_well()  # these keys restart the election
+        password.write_text("")
+        yield
+        password.write_text("secret")
+
+
+def leave_out_of_members(site):
+    return edited(site, vrrp={"members": [{"name": "n2"}, {"name": "n3"}], "priority": 250})
+
+
+@contextmanager
+def advertise_other_address(site):
+    """A router with the same ID and the lowest priority sends one advertisement."""
+    advert = VRRPv3(vrid=51, priority=1, ipcount=1, adv=200, addrlist=["192.0.2.99"])
+    packet = IP(src="10.7.0.254", dst="224.0.0.18", ttl=255) / advert
+    with site.hosts["router"].entered(), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lan")
+        raw.sendto(bytes(packet), (packet.dst, 0))
+    yield
+
+
+@contextmanager
+def lose_vrrp_link(site):
+    ip(site.hosts["router"], "link set vrrp-n1 down")
+    yield
+    ip(site.hosts["router"], "link set vrrp-n1 up")
+
+
+def ask_for_lease(site):
+    """No DHCP server runs."""
+    address = {"name": "leased", "hostName": "shop", "interface": "vrrp", "group": "raft"}
+    return edited(site, sources={"dhcp": {"addresses": [address]}})
+
+
+@contextmanager
+def stop_dhcp_server(site):
+    if not test_dhcp.DNSMASQ:
+        pytest.skip("dnsmasq is not installed")
+    with ask_for_lease(site):
+        with test_dhcp.serving(site.hosts["router"], site.folder, "10.7.0.150"):
+            site.wait_for(lambda: "10.7.0.150" in addresses(site.hosts["n1"]))
+        yield
+
+
+def follow_unknown_name(site):
+    """The node's namespace reaches no DNS server."""
+    host_name = {"name": "shop.invalid", "interface": "vrrp"}
+    source = {"kubeconfig": str(site.api.kubeconfig), "group": "raft", "hostName": host_name}
+    return edited(site, sources={"manager": source})
+
+
+#: Faults that make a node less fit, and the kinds of problem that show them.
+UNFIT = {
+    fail_check: {ProblemKind.GROUP_UNFIT},
+    protect_state: {ProblemKind.GROUP_UNFIT},
+    lose_link: {ProblemKind.VIP_FAILED},
+    lose_router: {ProblemKind.VIP_FAILED, "peer-down"},
+    take_port: {ProblemKind.LISTENER_FAILED},
+    lose_backends: {ProblemKind.BACKEND_DOWN},
+    lose_route: {ProblemKind.ROUTE_DOWN},
+    add_silent_source: {ProblemKind.SOURCE_UNREAD},
+    add_broken_proxy: {ProblemKind.SERVICE_CLOSED},
 }
-FAULTS = [(kind, fault) for kind, row in TABLE.items() if not isinstance(row, str) for fault in row]
+
+#: Other faults: the kinds of problem that the holder shows, and the groups that leave it.
+OF_THE_HOLDER = {
+    break_file: ({ProblemKind.CONFIG_REFUSED}, set()),
+    add_source_of_invalid_item: ({ProblemKind.CONFIG_ITEM}, set()),
+    turn_fence_off: ({ProblemKind.UNFENCED, ProblemKind.VIP_DEGRADED}, set()),
+    start_with_slow_announcer: ({ProblemKind.ELECTION_WARNING}, set()),
+    fail_hook: ({ProblemKind.SERVICE_PROBLEM}, set()),
+    break_certificate: ({ProblemKind.LISTENER_AT_RISK}, set()),
+    add_address_outside_subnet: ({ProblemKind.VIP_WARNING, ProblemKind.MEMBER_DIFFERS}, set()),
+    stop_other_node: ({ProblemKind.MEMBER_SILENT}, set()),
+    refuse_connections_to_other_node: ({ProblemKind.MEMBER_UNREACHABLE}, set()),
+    fail_checks_of_other_nodes: ({ProblemKind.NO_SPARE}, set()),
+    cut_raft: ({ProblemKind.NO_MAJORITY, ProblemKind.VIP_UNHELD}, {"raft"}),
+    cut_etcd: ({ProblemKind.ELECTION_WAITS}, {"etcd"}),
+    ask_for_bfd: ({"peer-degraded"}, set()),
+    break_route_worker: ({"route-worker-down"}, {"raft", "k8s", "etcd", "vrrp"}),
+    name_absent_gateway: ({"vrrp-gateway"}, {"vrrp"}),
+    advertise_other_address: ({"vrrp-mismatch"}, set()),
+    empty_password_file: ({"vrrp-password"}, set()),
+    leave_out_of_members: ({"vrrp-stranger"}, set()),
+    lose_vrrp_link: ({"vrrp-unheard"}, {"vrrp"}),
+    ask_for_lease: ({"no-lease"}, set()),
+    stop_dhcp_server: ({"lease-not-renewed"}, set()),
+    follow_unknown_name: ({"host-name"}, set()),
+}
 
 
-def test_table_has_a_row_for_every_kind_of_problem():
-    assert TABLE.keys() == set(ProblemKind)
+def test_table_has_a_fault_for_every_kind_of_problem():
+    registry = PluginRegistry.load(None)
+    providers = [provider for kind in Kind for provider in registry.providers(kind).values()]
+    declared = {kind for provider in providers for kind in provider.problem_kinds}
+    shown = set().union(*UNFIT.values(), *(kinds for kinds, _ in OF_THE_HOLDER.values()))
+    assert shown == {*ProblemKind, *declared}
 
 
 @pytest.fixture
@@ -336,12 +340,12 @@ def site(tmp_path):
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "fault"), FAULTS, ids=[f"{kind}-{fault.__name__}" for kind, fault in FAULTS])
-def test_group_moves_for_a_fault_of_one_node_not_of_all(site, kind, fault):
+@pytest.mark.parametrize("fault", UNFIT, ids=lambda fault: fault.__name__)
+def test_group_moves_for_a_fault_of_one_node_not_of_all(site, fault):
     site.wait_until_well()
     before = site.tenures()
     for _ in fault(site, NODES):
-        site.wait_for(lambda: all(kind in site.kinds(it) for it in NODES), explain=lambda: site.kinds("n1"))
+        site.wait_for(lambda: all(UNFIT[fault] <= site.kinds(it) for it in NODES), explain=lambda: site.kinds("n1"))
         time.sleep(FAULT_SECONDS)  # noqa: TID251
         assert site.tenures() == before
         assert site.router.next_hops(VIPS["anycast"]) or fault is lose_router
@@ -374,3 +378,35 @@ def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
         site.listen("n3", CHECK_PORT)
         site.wait_for(lambda: all(site.ask(it) == {"n3"} for it in single), explain=site.tenures)
         site.wait_for(lambda: {it["holder"] for it in site.nodes["n1"].status()["vips"]} >= {"n3"})
+
+
+@pytest.fixture(scope="module")
+def shared_site(tmp_path_factory):
+    with ExitStack() as stack:
+        yield Site(tmp_path_factory.mktemp("site"), stack)
+
+
+@pytest.mark.netns
+@pytest.mark.etcd
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", OF_THE_HOLDER, ids=lambda fault: fault.__name__)
+def test_holder_loses_only_the_groups_that_a_fault_hits(shared_site, fault, request):
+    site = shared_site
+    kinds, leaving = OF_THE_HOLDER[fault]
+    site.wait_until_well()
+    site.wait_for(lambda: not kinds & site.kinds("n1"), explain=lambda: site.kinds("n1"))
+
+    def find_moved():
+        return {group for group, (holder, _) in site.tenures().items() if holder != "n1"}
+
+    repair = ExitStack()
+    request.addfinalizer(repair.close)  # also after a failure, because the next test uses the same site
+    repair.enter_context(fault(site))
+    site.wait_for(lambda: kinds <= site.kinds("n1"), explain=lambda: site.kinds("n1"))
+    site.wait_for(lambda: find_moved() >= leaving, 90, site.tenures)
+    time.sleep(FAULT_SECONDS)  # noqa: TID251
+    tenures = site.tenures()
+    served_by = {group: site.ask(group) for group in tenures}
+    assert {group for group, tenure in site.settled.items() if tenures.get(group) != tenure} == leaving
+    assert {group for group, names in served_by.items() if names <= {"n2", "n3"}} == leaving
+    assert {group for group, names in served_by.items() if names == {"n1"}} == site.settled.keys() - leaving
