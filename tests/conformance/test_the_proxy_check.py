@@ -11,6 +11,7 @@ import pytest
 from anyio import CancelScope, connect_tcp, create_task_group, move_on_after, sleep
 from anyio.abc import SocketListener, SocketStream, TaskGroup
 from attrs import evolve
+from tests.event_loops import StallFreeClock
 
 from kubevip import Backend, Listener, ListenerHealth, Tenure
 from kubevip.errors import ProxyError
@@ -18,6 +19,13 @@ from kubevip.testing import check_proxy
 from kubevip.testing._checks.exchange import GONE
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
+
+
+@pytest.fixture(params=["asyncio", "trio"])
+def anyio_backend(request):
+    """The proxies run in this process and have one second to obey, so a stall of the process must not count."""
+    return StallFreeClock().backend(request.param)
+
 
 IP_FREEBIND = 15
 
