@@ -158,13 +158,16 @@ class Cluster:
         self.say(f"starting {' '.join(nodes)}")
         for node in nodes:
             self.kubevip.daemons[node].start()
-        self.wait_for(lambda: next(filter(None, map(self._find_start_obstacle, nodes)), ""))
+        self.wait_for(lambda: self._find_start_obstacle(nodes))
 
-    def _find_start_obstacle(self, node: str) -> str:
-        try:
-            return "" if self.kubevip.read_status(node).groups else f"{node} has no group"
-        except KubevipError as error:
-            return f"{node}: {error}"
+    def _find_start_obstacle(self, nodes: Iterable[str]) -> str:
+        for node in nodes:
+            try:
+                if not self.kubevip.read_status(node).groups:
+                    return f"{node} has no group"
+            except KubevipError as error:
+                return f"{node}: {error}"
+        return ""
 
     def stop(self, nodes: Collection[str]) -> None:
         """Stop the daemons at the same time, as `systemctl stop` does."""
