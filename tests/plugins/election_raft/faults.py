@@ -29,8 +29,12 @@ class World(Cluster):
 
         :raises ViolationError: naming the seed and the broken invariant.
         """
-        self._play_all(self.weather.seconds + LIVENESS_SECONDS)
+        self.play_faults()
         self.try_every_member()
+
+    def play_faults(self) -> None:
+        """Play the faults, and check that every group is held afterwards."""
+        self._play_all(self.weather.seconds + LIVENESS_SECONDS)
 
     def _play_all(self, until: float) -> None:
         """Start all machines, do harm for a while, heal everything, and see in the end that every group is held."""

@@ -89,18 +89,14 @@ class WithGuests(World):
         self.has_certificates |= self.weather.most_voters > 0  # only a certificate admits a machine by itself
         self.held_by_guests = 0  # how often one held a group
 
-    def run(self) -> None:
-        """Play the schedule to its end.
-
-        :raises ViolationError: naming the seed and the broken invariant.
-        """
+    def play_faults(self) -> None:
+        """Play the faults, and check that every group is held and every machine is a member afterwards."""
         for machine in self.machines.values():
             if not self.weather.most_voters and machine.name not in self._founders:
                 self.at(self.rng.uniform(0.5, 1.5), partial(self._appoint, machine))
         self._play_all(self.weather.seconds + LIVENESS_SECONDS + MORE_SECONDS)
         if not self.weather.is_reckless and (wrong := self._find_wrong_members()):
             self.fail(wrong)
-        self.try_every_member()
 
     def _settle(self, until: float) -> None:
         """Play on; when the network is good again, only until all is well."""

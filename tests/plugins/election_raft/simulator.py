@@ -4,7 +4,7 @@ The faults: messages dropped, delayed, reordered and duplicated; links cut in on
 what was not synced; pauses; clocks at rates up to 8.3 % off; disks that stall; mixed timings; false and true hints that
 a connection ended; keepers that say goodbye; graceful stops, moves, resignations, changes of fitness; members that vote
 and hold nothing; one that never comes back; members that start late, and one whose disk is lost while the group lives,
-and which an operator replaces.
+which is then replaced: by an operator, or in every second schedule by the leader, because of its certificate.
 
 The invariants, checked after every step:
 - election safety: at most one leader a term (Raft thesis 3.2);
@@ -18,6 +18,9 @@ The invariants, checked after every step:
 - nobody is disturbed for nothing: a new term begins only after a majority said that it would vote (9.6), or after the
   leader's own word or its keeper's (3.10); nobody leads on that a majority does not answer (6.2);
 - a node that waits lets time pass.
+
+After the faults `liveness` checks that each voter can vote and each member can hold. Then a machine is reinstalled, and
+sometimes most of them; the same has to hold again, and a holder is powered off.
 
 In two schedules of five the members are reckless: they vote and stand without PreVote and stickiness, because safety
 must not depend on these.
@@ -46,10 +49,13 @@ def failures(
     prepare: Callable[[Node], None] | None = None,
     syncs: bool = True,
 ) -> Iterable[ViolationError]:
-    """Play each seed and yield its violation."""
+    """Play the faults of each seed and yield its violation; for the search in a broken variant of the protocol."""
     for seed in seeds:
+        world = World(seed, weather=weather, prepare=prepare, syncs=syncs)
+        world.checks_readiness = False
+        world.has_certificates = False
         try:
-            World(seed, weather=weather, prepare=prepare, syncs=syncs).run()
+            world.play_faults()
         except ViolationError as violation:
             yield violation
 

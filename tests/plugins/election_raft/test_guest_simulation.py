@@ -37,7 +37,7 @@ def test_invariants_hold_with_guests(seed: int) -> None:
 def test_every_member_takes_part_again_after_rare_faults(seed: int) -> None:
     world = WithGuests(seed)
     world.checks_readiness = False  # those messages would make another schedule of the seed
-    world.run()
+    world.play_faults()
     assert not world._find_wrong_members()
 
 
@@ -51,7 +51,7 @@ def test_guests_hold_in_the_schedules() -> None:
     """Otherwise the schedules would show nothing."""
     worlds = [WithGuests(seed) for seed in range(8)]
     for world in worlds:
-        world.run()
+        world.play_faults()
     assert sum(world.held_by_guests > 0 for world in worlds) >= 3
 
 

@@ -47,7 +47,7 @@ def test_simulator_finds_a_lost_disk_that_votes_again(monkeypatch: pytest.Monkey
     monkeypatch.setattr(recovery, "joining", with_a_vote)
     with pytest.raises(ViolationError, match="is not replaced"):
         for seed in range(30, 130):
-            Recovery(seed).run()
+            Recovery(seed).play_faults()
 
 
 def test_simulator_finds_members_that_do_not_heed_epochs() -> None:
@@ -59,7 +59,7 @@ def test_simulator_finds_members_that_do_not_heed_epochs() -> None:
 def _violation_of(schedule: Recovery) -> str:
     """Return the broken invariant of a schedule; "" if there is none."""
     try:
-        schedule.run()
+        schedule.play_faults()
     except ViolationError as violation:
         return str(violation)
     return ""

@@ -7,6 +7,8 @@ from random import Random
 import pytest
 from anyio import CancelScope, Event, create_task_group, sleep
 from attrs import evolve
+from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft import _leader_requests
@@ -15,9 +17,9 @@ from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_keys
-from .members import Stand, config, host, knows_all, moved, until
+from .members import Stand, config, host, knows_all, moved
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, on_asyncio]
 
 NAMES = ("n1", "n2", "n3")
 

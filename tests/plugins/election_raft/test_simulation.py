@@ -43,7 +43,7 @@ SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "48"))
 
 @pytest.mark.parametrize("seed", two_quick(range(SEEDS)))
 def test_invariants_hold_in_every_schedule(seed: int) -> None:
-    assert [str(violation) for violation in failures(range(seed, seed + 1))] == []
+    World(seed).run()
 
 
 def test_simulator_replays_a_schedule() -> None:
@@ -548,6 +548,13 @@ def test_simulator_finds_keepers_that_speak_too_early(world: type[World]) -> Non
     with pytest.raises(ViolationError, match=TWO_HOLDERS):
         for seed in range(300):
             world(seed, weather=weather).run()
+
+
+def test_simulator_finds_voters_that_know_members_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Process, "member", property(lambda process: (process.name, 0)))
+    with pytest.raises(ViolationError, match="cannot hold"):
+        for seed in range(0, 100, 2):
+            World(seed).run()
 
 
 def test_simulator_finds_a_group_that_never_elects() -> None:
