@@ -22,6 +22,8 @@ from .liveness import Liveness
 from .simulator import World
 from .weather import Weather
 
+pytestmark = pytest.mark.computing
+
 #: The silence of the former member, and two reviews of the leader.
 REJOIN_SECONDS = SILENCE_SECONDS + 2.5
 
@@ -67,6 +69,7 @@ class Site(World):
         return list(describe_others(self[name], self.machines[name].local(self.now)))
 
 
+@pytest.mark.quick
 def test_reinstalled_member_joins_and_holds_by_itself():
     site = Site()
     for _ in range(3):  # its incarnations go up

@@ -12,6 +12,7 @@ import pytest
 from attrs import evolve
 from tests.stages import two_quick
 
+from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.epoch import joining
 
@@ -45,6 +46,7 @@ def test_simulator_finds_a_lost_disk_that_votes_again(monkeypatch: pytest.Monkey
         return joining(evolve(saved, snapshot=evolve(saved.snapshot, state=state)), own=own, epoch=epoch, known=known)
 
     monkeypatch.setattr(recovery, "joining", with_a_vote)
+    monkeypatch.setattr(Roster, "has_other_disk", lambda roster, sender: False)  # else nobody would ask for its vote
     with pytest.raises(ViolationError, match="is not replaced"):
         for seed in range(30, 130):
             Recovery(seed).play_faults()

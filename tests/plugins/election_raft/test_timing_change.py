@@ -7,7 +7,7 @@ import pytest
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED
 
 from .group import Group
-from .simulator import failures
+from .simulator import World
 from .weather import HARMS, Weather
 
 
@@ -26,4 +26,5 @@ def test_no_lease_lapses_on_the_way_to_another_timing(old, new) -> None:
 
 @pytest.mark.computing
 def test_invariants_hold_while_timings_change_at_once() -> None:
-    assert list(failures(range(8), weather=Weather(harms=(*HARMS, *["retime"] * 10)))) == []
+    for seed in range(8):
+        World(seed, weather=Weather(harms=(*HARMS, *["retime"] * 10))).run()

@@ -46,6 +46,9 @@ logger = logging.getLogger("kubevip.raft")
 
 LISTEN_BACKLOG = 128
 
+#: A longer silence after a start is logged. The promises of an upgrade can cause one.
+LONG_SILENCE_SECONDS = 2.0
+
 #: By state folder and group, the last terms that this process reported: an election that is opened again must not
 #: repeat them.
 _last_terms: dict[Path, dict[str, int]] = {}
@@ -151,6 +154,12 @@ class _Member:
             tg.start_soon(watch_for_others, places, identity, start.keys.keyring, node, self.rejoin)
             tg.start_soon(self._locator.run, places)
         logger.info("member=%s of=%s term=%d", self._name, ",".join(it.name for it in self._listed), node.raft.term)
+        if (silent_seconds := node.voter.silent_until - self._clock.now()) > LONG_SILENCE_SECONDS:
+            logger.warning(
+                "%s does not vote for %.0f s, because it may have given promises of that length before its start",
+                self._name,
+                silent_seconds,
+            )
 
     def reconfigure(self, new: RaftConfig) -> bool:
         """Take a changed section without a restart, if that is possible; return whether it is."""
