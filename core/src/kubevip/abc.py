@@ -245,6 +245,19 @@ class SupportsTakeover(Protocol):
 
 
 @runtime_checkable
+class SupportsSlowStart(Protocol):
+    """An announcer that may need seconds to enter `announce`, and fails by itself when that takes too long.
+
+    A node is unfit for a group when an address has neither come up nor failed a few seconds after the tenure began.
+    """
+
+    @property
+    def max_start_seconds(self) -> float:
+        """How long the announcer may take; the core waits so much longer."""
+        ...
+
+
+@runtime_checkable
 class SupportsRequests(Protocol):
     """A service that answers requests of the control socket (`kubevip raft add ...`).
 

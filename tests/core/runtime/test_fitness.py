@@ -12,7 +12,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kubevip import Health, Latest, Level
-from kubevip._runtime.leadership.fitness import LONGEST_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS, Fitness
+from kubevip._runtime.leadership.delays import LONGEST_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS
+from kubevip._runtime.leadership.fitness import Fitness
 
 pytestmark = pytest.mark.anyio
 

@@ -13,7 +13,8 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import CheckResult, Event, Group, Leading, NodeCheck, Target
 from kubevip._runtime.context import Context, Observers
-from kubevip._runtime.leadership.fitness import RISE_SECONDS, Fitness
+from kubevip._runtime.leadership.delays import RISE_SECONDS
+from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.leadership.group import GroupState, GroupTask
 from kubevip._runtime.leadership.node_check import HERE, NodeCheckTask, Tally
 from kubevip._runtime.slot import Slot

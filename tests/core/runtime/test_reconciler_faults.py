@@ -40,7 +40,7 @@ from kubevip import (
     VirtualIP,
 )
 from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._runtime.leadership.fitness import RISE_SECONDS
+from kubevip._runtime.leadership.delays import RISE_SECONDS
 from kubevip.errors import AnnounceError, ProxyError
 
 pytestmark = pytest.mark.anyio

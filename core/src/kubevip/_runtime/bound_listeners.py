@@ -67,6 +67,18 @@ class BoundListeners:
         """Whether there are listeners, or connections that drain."""
         return bool(self._running or self._leaving)
 
+    @property
+    def names(self) -> list[str]:
+        """The names of the listeners."""
+        return [task.name for _, task in self._running.values()]
+
+    def find_waiting(self) -> str:
+        """Return the name of a listener that neither listens nor has failed; "" if there is none."""
+        for _, task in self._running.values():
+            if task.is_waiting:
+                return task.name
+        return ""
+
     async def run(self) -> None:
         """Keep a task for each wanted listener, until cancelled; afterwards no listener listens or drains."""
         try:

@@ -11,6 +11,7 @@ from attrs import Factory, field, frozen
 
 from kubevip._contract.calls import Event
 from kubevip._runtime.interruptions import Interruptions
+from kubevip._runtime.leadership.stalls import StallWatch
 from kubevip._runtime.unheld_groups import UnheldGroupsLog
 from kubevip._runtime.work_queue import WorkQueue
 
@@ -65,3 +66,4 @@ class Context:
     adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])
     """The open announcers that took over addresses in an upgrade."""
     interruptions: Interruptions = field(factory=Interruptions)
+    stalls: StallWatch = field(factory=StallWatch)

@@ -109,6 +109,14 @@ class ListenerTask:
         """Whether the listener is on standby, and can listen at once."""
         return self._standby is not None
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the listener does not listen, although neither it nor its proxy has failed."""
+        if self._serving is not None or self._is_down:
+            return False
+        proxy = self._store.services.get(("proxy", self._balancer.proxy))
+        return proxy is None or not proxy.problem
+
     async def run(self) -> None:
         """Keep the listener listening, or on standby, until cancelled or asked to leave."""
         serve = self._serve_in_tenures if self._is_bound else partial(self._serve, tenure=None)

@@ -23,7 +23,7 @@ from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.leadership.fitness import EVERYTHING
+from kubevip._runtime.leadership.fitness import DRAIN, EVERYTHING
 from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import SETTLE_SECONDS, ListenerTask
@@ -153,6 +153,7 @@ class Reconciler:
 
         async with self._takeovers.running(), create_task_group() as tg:
             tg.start_soon(self._context.unheld_groups.run)
+            tg.start_soon(self._context.stalls.run, self._context.store.changes)
             tg.start_soon(self._follow_drained_backends)
             try:
                 units: TaskGroup | None = None
@@ -239,7 +240,7 @@ class Reconciler:
     def drain(self, *, undo: bool = False) -> None:
         """Make room for other nodes in every group, future groups included; or take part again."""
         self.is_drained = not undo
-        self.report_for_all("drain", Health() if undo else Health(level=Level.FAILED, reason="drained by hand"))
+        self.report_for_all(DRAIN, Health() if undo else Health(level=Level.FAILED, reason="drained by hand"))
 
     def report_for_all(self, part: str, health: Health) -> None:
         """Count a part of the node itself for the fitness of every group."""

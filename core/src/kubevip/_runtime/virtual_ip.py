@@ -28,6 +28,8 @@ silenced it before this task lets go (`takeovers.py`). The task's state is the p
 A lease that ends between the batch and this task's turn leaves the task in STANDBY. The announcers then withdraw the
 address by themselves, and `Takeovers` closes its listeners.
 
+A task that stays out of HOLDING for seconds of a tenure, without a failure, has stalled (`leadership/stalls.py`).
+
 The order of LEAVING also holds under hard cancellation, so the resets leave while the address is on its device.
 """
 
@@ -48,9 +50,11 @@ from kubevip._contract.snapshot import Outage, VipStatus
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
+from kubevip._runtime.leadership.address_health import Finding, Origin, judge_address
+from kubevip._runtime.leadership.stalls import Wait
 from kubevip._runtime.supervise import causes, describe_error, supervise
 from kubevip._runtime.takeovers import ReadyAddress, as_batches
-from kubevip.abc import SupportsOptions, SupportsPreparation
+from kubevip.abc import SupportsOptions, SupportsPreparation, SupportsSlowStart
 from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
@@ -91,9 +95,11 @@ class VirtualIPTask:
         self._fitness, self._context = fitness, context
         self._store, self._observers = context.store, context.observers
         self._part = f"vip {vip.name}"
-        self._is_held = self._is_in_tenure = self._is_retired = False
-        self._health = Health()
-        self._standby_healths: list[Latest[Health]] = []
+        self._is_held = self._is_retired = False
+        self._standby_healths = [Health()] * len(announcers)
+        self._held_healths: list[Health | None] = [None] * len(announcers)
+        self._failure: Finding | None = None  # of this task, until the address is prepared again
+        self._stall = ""
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
         self._is_ready = False  # every announcer is open and got ready for it
@@ -113,6 +119,7 @@ class VirtualIPTask:
                 stop_following()
                 tg.start_soon(listen)
 
+        self._context.stalls.addresses[self] = None
         try:
             async with create_task_group() as tg:
                 stop_following = self.listeners.follow(listen_when_wanted)
@@ -128,6 +135,7 @@ class VirtualIPTask:
                     stop_following()
                     listening.cancel()
         finally:
+            del self._context.stalls.addresses[self]
             if not self._is_retired:
                 self._fitness.forget(self._part)
             self._is_retired = True  # a queued `note_failed_announcer` would count against the group for ever
@@ -146,6 +154,8 @@ class VirtualIPTask:
 
     def retire(self) -> None:
         """Leave the status and the group's fitness to the successor of the same name, from now on."""
+        for name in self._bound.names:  # the successor may lack some
+            self._report_listener(name, None)
         self._is_retired = True
 
     def forget(self) -> None:
@@ -158,8 +168,27 @@ class VirtualIPTask:
         slot = dict(zip(self._vip.announcers, self._announcers, strict=False)).get(name)
         if slot is not None and slot.content.value is None and not self._is_retired:
             self._is_ready = False
-            self._fitness.refuse(self._part, reason, is_foreseen=True)
-            self._show_health(Health(level=Level.FAILED, reason=reason))
+            self._failure = Finding(Health(level=Level.FAILED, reason=reason), Origin.FORESEEN)
+            self._publish_health()
+
+    def find_wait(self) -> Wait | None:
+        """Return what the address waits for; see `stalls.Watched`."""
+        tenure = self._campaign.tenure.value
+        if tenure is None or self._is_retired:
+            return None
+        if self._is_held:
+            listener = self._bound.find_waiting()
+            return Wait(tenure, self._vip.name, f"its listener {listener}", 0.0) if listener else None
+        if (finding := self._judge()) is not None and finding.health.level is Level.FAILED:
+            return None
+        opened = [slot.content.value for slot in self._announcers]
+        extra_seconds = sum(it.max_start_seconds for it in opened if supports(it, SupportsSlowStart))
+        return Wait(tenure, self._vip.name, f"one of its announcers ({', '.join(self._vip.announcers)})", extra_seconds)
+
+    def note_stall(self, reason: str) -> None:
+        """Count the address as stalled, or no longer; see `stalls.Watched`."""
+        self._stall = reason
+        self._publish_health()
 
     async def _with_announcers(self, closed: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
         """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
@@ -168,14 +197,15 @@ class VirtualIPTask:
             self._is_ready, with_this = False, (*opened, announcer)
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
             async with ready as standby_health:
-                with self._following(standby_health):
+                with self._following(len(opened), standby_health):
                     await self._with_announcers(closed[1:], with_this)
 
         if closed:
             await closed[0].while_filled(with_next)
         self._is_ready = True
+        self._failure = None
         self.prepared.set()
-        self._report_standby()
+        self._publish_health()
         ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
         with self._campaign.takeovers.ready(ready):
             try:
@@ -187,36 +217,33 @@ class VirtualIPTask:
         return self._campaign.tenure.value is tenure and tenure.remaining_seconds > 0
 
     @contextmanager
-    def _following(self, standby_health: Latest[Health] | None) -> Generator[None]:
-        """Count an announcer's reports on the prepared address, while the body runs."""
+    def _following(self, index: int, standby_health: Latest[Health] | None) -> Generator[None]:
+        """Count the reports of announcer `index` on the prepared address, while the body runs."""
         if not isinstance(standby_health, Latest):
             yield
             return
-        self._standby_healths.append(standby_health)
-        stop_following = standby_health.follow(lambda _: self._report_standby())
+
+        def note(health: Health) -> None:
+            self._standby_healths[index] = health
+            self._publish_health()
+
+        self._standby_healths[index] = standby_health.value
+        stop_following = standby_health.follow(note)
         try:
             yield
         finally:
             stop_following()
-            self._standby_healths.remove(standby_health)
-
-    def _report_standby(self) -> None:
-        """Report how well this node could take the address over; in a tenure its announcers report instead."""
-        if self._is_retired or not self._is_ready:
-            return
-        if self._is_in_tenure:
-            self._report(evolve(self._health, shortfall=0.0))  # the shortfall may have changed
-            return
-        health = min((it.value for it in self._standby_healths), key=lambda it: it.level, default=Health())
-        if health.level is Level.FAILED:
-            self._fitness.refuse(self._part, health.reason, is_foreseen=True)
-            self._show_health(health)
-        else:
-            self._report(health)
+            self._standby_healths[index] = Health()
 
     async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress, tenure: Tenure) -> None:
         """Hold the address until cancelled. Its announcers raise it now, if its batch has left it out."""
         announcing, is_over = CancelScope(shield=True), False
+
+        healths = self._held_healths
+
+        def report(index: int, health: Health) -> None:
+            healths[index] = health  # after the tenure nothing reads this list
+            self._publish_health()
 
         async def close_listeners_first() -> None:
             """Take a cancellation in place of the announcers, so the listeners close while the address is there."""
@@ -231,18 +258,20 @@ class VirtualIPTask:
                     announcing.cancel()  # the listeners are closed, or never will be: withdraw
 
         try:
-            self._is_in_tenure = True
             async with create_task_group() as tg:
                 tg.start_soon(close_listeners_first)
                 with announcing:  # in this task, so that a takeover need not wait for another one to begin
                     await self._bound.listen(tenure)
                     async with AsyncExitStack() as stack:  # one task enters and leaves it, so the order is fixed
                         entered: list[float] = []
-                        for announcer in announcers:
+                        for index, announcer in enumerate(announcers):
                             if is_over:  # while the listeners were waited for
                                 break
-                            await stack.enter_async_context(announcer.announce(self._vip, tenure, self._report))
+                            announcement = announcer.announce(self._vip, tenure, partial(report, index))
+                            await stack.enter_async_context(announcement)
                             entered.append(current_time())
+                            if healths[index] is None:  # it has entered without a complaint
+                                report(index, Health())
                         if not is_over:
                             if ready.raised_in is tenure:  # before this task had its turn
                                 entered[:] = ready.raised_at
@@ -261,8 +290,8 @@ class VirtualIPTask:
             self._show(is_held=False)
             if not self._is_retired:
                 self._fitness.lowered(self._part)
-            self._is_in_tenure = False
-            self._report_standby()  # the problems of this tenure say nothing about the next
+            self._held_healths = [None] * len(announcers)  # the problems of this tenure say nothing about the next
+            self._publish_health()
         await sleep_forever()  # until the ended tenure leaves the slot
 
     def _raised(self, tenure: Tenure, entered: Sequence[float]) -> None:
@@ -301,28 +330,37 @@ class VirtualIPTask:
         """Return whether the address is younger than the tenure, or was up in it before: then no takeover ended."""
         return self._known_since > tenure.began_at or self._last_raised_in is tenure
 
-    def _report(self, health: Health) -> None:
-        if not self._is_retired:
-            worst = max((it.value for it in self._standby_healths), key=lambda it: it.shortfall, default=health)
-            if worst.shortfall and health.level is not Level.FAILED:
-                health = evolve(health, shortfall=worst.shortfall, settle_seconds=worst.settle_seconds)
-            if health.is_in_use and (tenure := self._campaign.tenure.value) is not None and not tenure.needs_probes:
-                self._fitness.refuse(self._part, health.reason, is_foreseen=False)  # it is in use for all nodes
-            else:
-                self._fitness.report(self._part, health)
-            self._show_health(health)
+    def _judge(self) -> Finding | None:
+        """Return the health of the address, apart from a stall; None while the announcers prepare it."""
+        if self._failure is not None or not self._is_ready:
+            return self._failure
+        tenure = self._campaign.tenure.value
+        is_exclusive = tenure is not None and not tenure.needs_probes
+        return judge_address(self._standby_healths, self._held_healths, is_exclusive=is_exclusive)
+
+    def _publish_health(self) -> None:
+        """Pass the current health to the group's fitness and to the status. Call it after any change of the facts."""
+        stall = Finding(Health(level=Level.FAILED, reason=self._stall), Origin.STALLED) if self._stall else None
+        if self._is_retired or (finding := stall or self._judge()) is None:
+            return
+        health, origin = finding
+        if origin is Origin.REPORTED:
+            self._fitness.report(self._part, health)
+        elif origin is Origin.STALLED:
+            self._fitness.report_stall(self._part, health.reason)
+        else:
+            self._fitness.refuse(self._part, health.reason, is_foreseen=origin is Origin.FORESEEN)
+        self._show_health(health)
 
     def _failed(self, error: BaseException) -> None:
         is_in_use = any(isinstance(it, AddressInUse) for it in causes(error))
         health = Health(level=Level.FAILED, reason=describe_error(error), is_in_use=is_in_use)
-        if not self._is_retired:
-            self._fitness.refuse(self._part, health.reason, is_foreseen=not self._is_ready)
-            self._show_health(health)
+        self._failure = Finding(health, Origin.TRIED if self._is_ready else Origin.FORESEEN)
+        self._publish_health()
         self.prepared.set()
         self.settled.set()
 
     def _show_health(self, health: Health) -> None:
-        self._health = health
         if (shown := self._store.vips.get(self._vip.name)) is not None and shown.health != health:
             self._store.vips[self._vip.name] = evolve(shown, health=health)
             self._store.touch()

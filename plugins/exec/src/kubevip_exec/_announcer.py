@@ -60,6 +60,11 @@ class CommandAnnouncer:
         """The time that the election reserves for `after`; see `kubevip.abc.SupportsTakeover`."""
         return self._config.reserve if self._config.after else 0.0
 
+    @property
+    def max_start_seconds(self) -> float:
+        """The time for `before`, and for an `after` that still runs; see `kubevip.abc.SupportsSlowStart`."""
+        return self._config.timeout * len(self._config.commands)
+
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
         """Run the body; meanwhile finish the groups that were up before an upgrade, and did not come back."""

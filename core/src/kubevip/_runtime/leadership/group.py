@@ -105,6 +105,7 @@ class GroupTask:
         self._group, self._state, self._election, self._announcers = group, group_state, election, tuple(announcers)
         self._store, self._observers, self._rng = context.store, context.observers, context.rng
         self._unheld_groups, self._queue, self._vips = context.unheld_groups, context.queue, vips
+        self._stalls = context.stalls
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
@@ -245,6 +246,7 @@ class GroupTask:
         return f"election {self._group.election} failed"
 
     def _note_leadership(self, now: Leadership) -> None:
+        self._stalls.wake()  # not through the queue, which waits for a takeover that hangs
         if not self.is_stopping:
             self._unreported.append((now, self._why_not_standing()))
             self._queue.call_later([self._report_changes], is_cheap=True)

@@ -129,6 +129,11 @@ class AddressAnnouncer:
         """How long after the last renewal no other node may take over; see `kubevip.abc.SupportsTakeover`."""
         return UNFENCED_TAKEOVER_SECONDS if self._reconciler.fence.unfenced else 0.0
 
+    @property
+    def max_start_seconds(self) -> float:
+        """The time that the probes for a new address take; see `kubevip.abc.SupportsSlowStart`."""
+        return 0.0 if self._conflict_probe is None else self._conflict_probe.max_seconds
+
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
         listeners = (self._local_conflicts, self._parked, self._standby, self._order)

@@ -90,6 +90,11 @@ class ConflictProbe:
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
 
+    @property
+    def max_seconds(self) -> float:
+        """How long `ask` takes for an address that no member has announced."""
+        return (self._count + 1) * self._wait_seconds
+
     def record_announcement(self, address: IPAddress) -> None:
         """Note that a member of the group has announced an address."""
         self._announced_by.pop(address, None)

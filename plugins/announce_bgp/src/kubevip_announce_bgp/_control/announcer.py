@@ -18,7 +18,7 @@ from anyio import Event, create_task_group, current_time, sleep
 from anyio.lowlevel import checkpoint
 from attrs import define, field
 
-from kubevip import Handover, Health, Latest, Level, in_turns
+from kubevip import Handover, Health, Latest, in_turns
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._advertisements import ANYCAST_CAUSE
 
@@ -151,21 +151,14 @@ class RouteAnnouncer(ABC):
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
         """Keep the routes to an address while the body runs. Without a way to the network it reports a failure."""
-        reported = Health()
-
-        def report_level(health: Health) -> None:
-            nonlocal reported
-            if Level.FAILED in (health.level, reported.level):  # a good health would hide another announcer's trouble
-                report(reported := health)
-
         with self._using(vip) as address:
             if not await self.raise_all([(vip, tenure)]):
                 raise AnnounceError(f"virtual IP {vip.name}: this node no longer leads {tenure.group}")
-            stop_reporting = address.health.follow(report_level)
+            stop_reporting = address.health.follow(report)
             try:
                 await self._worker.wait_until_done()
                 await checkpoint()
-                report_level(address.health.value)
+                report(address.health.value)
                 yield
             finally:
                 stop_reporting()

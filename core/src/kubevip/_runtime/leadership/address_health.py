@@ -1,0 +1,67 @@
+"""The health of one virtual IP, as a pure function of what its announcers and its task know now.
+
+Each announcer has reports of its own. So when a device goes, and one announcer reports a failure and another only a
+trouble, the failure counts whichever report comes last.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import evolve
+
+from kubevip._contract.health import Health, Level
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+class Origin(enum.Enum):
+    """How a health became known. For a failure this decides how it counts for the group's fitness."""
+
+    REPORTED = enum.auto()
+    """An announcer reports it while it holds the address."""
+    FORESEEN = enum.auto()
+    """It is known without a try, as other nodes know their own."""
+    TRIED = enum.auto()
+    """A try has failed, and may fail on every node."""
+    STALLED = enum.auto()
+    """The address neither comes up nor fails."""
+
+
+class Finding(NamedTuple):
+    """A health, and how it became known."""
+
+    health: Health
+    origin: Origin
+
+
+_WELL = Health()
+
+
+def judge_address(standby: Sequence[Health], held: Sequence[Health | None], *, is_exclusive: bool) -> Finding:
+    """Return the worst health of an address's announcers, with the largest shortfall. Ties go to the first announcer.
+
+    :param standby: for each announcer, its report on the prepared address.
+    :param held: for each announcer, its last report in this tenure, which replaces the other; None: it has made none.
+    :param is_exclusive: whether the election rules out another holder. An address that another machine answers for is
+        then in use for all nodes.
+    """
+    findings = [
+        Finding(prepared, Origin.FORESEEN) if reported is None else Finding(reported, Origin.REPORTED)
+        for prepared, reported in zip(standby, held, strict=True)
+    ]
+    health, origin = min(findings, key=_rank, default=(_WELL, Origin.REPORTED))
+    if health.is_in_use and origin is Origin.REPORTED and is_exclusive:
+        return Finding(health, Origin.TRIED)
+    if health.level is Level.FAILED:
+        return Finding(health, origin)
+    shortest = max([health, *standby, *(it.health for it in findings)], key=lambda it: it.shortfall)
+    if shortest is not health:
+        health = evolve(health, shortfall=shortest.shortfall, settle_seconds=shortest.settle_seconds)
+    return Finding(health, Origin.REPORTED)
+
+
+def _rank(finding: Finding) -> tuple[int, bool]:
+    return finding.health.level, not finding.health.reason

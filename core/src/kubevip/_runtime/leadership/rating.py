@@ -1,0 +1,225 @@
+"""The fitness of a node for one group, as a pure function of the current facts. No clock, and no history.
+
+A group has parts: addresses, their listeners, checks, and parts of the node itself. Each part has one `Condition`.
+`find_loss` says what one address with its listeners, or one other part, costs the group. `rate` turns the losses into
+the numbers that elections compare. `Facts` stores the arguments of both, so that one change looks at one address.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import define, field
+
+from kubevip._contract.health import Level
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+#: The fitness of a node that serves no client, of a last choice, and from which on a node serves all clients.
+SERVES_NONE, LAST_CHOICE, SERVES_ALL = 1, 2, 50
+
+#: The level of a failed check. It differs from `Level.FAILED`, so that `Rating.without_checks` can ignore it.
+FAILED_CHECK = -1
+
+#: The level of an address that neither comes up nor fails. The cause is unknown, so the node is unfit for the group.
+STALLED = -2
+
+
+class Condition(NamedTuple):
+    """The condition of one part. An address with the level `Level.FAILED` is down.
+
+    `served` is the share of its clients that this node serves as well as another node would: 1 less the shortfall.
+    """
+
+    level: int = int(Level.GOOD)
+    served: float = 1.0
+    reason: str = ""
+
+    @property
+    def rank(self) -> tuple[int, float]:
+        """A sort key; the better condition has the higher one."""
+        return self.level, self.served
+
+
+WELL = Condition()
+
+
+class Check(NamedTuple):
+    """The state of one health check, apart from its `Condition`."""
+
+    passes: bool | None = None
+    """None before the first answer."""
+    is_doubted: bool = False
+    """Whether the last answer was bad, even if the check needs more bad answers to fail."""
+    is_pending: bool = False
+    """Whether the check has not answered since it was started or edited."""
+    weight: int = 0
+
+
+class Role(NamedTuple):
+    """The facts about this node and the group as a whole."""
+
+    is_holder: bool = False
+    has_many_holders: bool = False
+    is_second_choice: bool = False
+
+
+class Loss(NamedTuple):
+    """What one address with its listeners, or one other part, costs the group."""
+
+    level: int
+    """The highest fitness that it leaves the node, apart from checks."""
+    fails_check: bool = False
+    is_address: bool = False
+    is_down: bool = False
+    """Whether the address cannot be held."""
+    serves_nobody: bool = False
+    ports: int = 0
+    """The ports that serve nobody, in thousandths. An address without listeners counts as one port."""
+    reach: int = 0
+    """Likewise, for an address that only some clients reach."""
+
+
+class Rating(NamedTuple):
+    """The result of `rate`; `Candidacy` explains the numbers."""
+
+    value: int
+    offered: int
+    without_checks: int
+    passes_checks: bool
+    weights: int
+
+
+def find_loss(own: Condition, listeners: Collection[Condition], moves_group: bool | None) -> Loss:
+    """Return the loss of an address with its listeners, or of another part.
+
+    :param moves_group: whether a failure of the address is a reason to move the group; None: the part is no address.
+    """
+    is_down = moves_group is not None and own.level <= Level.FAILED
+    level = _level_of(own, moves_group)
+    unwell = [it for it in listeners if it is not WELL]
+    level = min([Level.GOOD if level == FAILED_CHECK else level, *(it.level for it in unwell)])
+    ports = len(listeners) or 1
+    unreached = round(1000 * ports * (1 - own.served))
+    if moves_group is None:
+        return Loss(level, fails_check=own.level == FAILED_CHECK, ports=unreached)
+    if not moves_group:
+        return Loss(level, is_address=True, is_down=is_down)
+    lost = round(1000 * math.fsum(1 - it.served for it in unwell))
+    if is_down:
+        return Loss(level, is_address=True, is_down=True, serves_nobody=True, ports=max(unreached, lost))
+    return Loss(level, is_address=True, serves_nobody=lost >= 1000 * ports, ports=lost, reach=unreached)
+
+
+def _level_of(condition: Condition, moves_group: bool | None) -> int:
+    """Return the level that a part leaves the node. An address that is down counts by its lost ports instead."""
+    if moves_group is None or condition.level > Level.FAILED:
+        return condition.level
+    return int(Level.FAILED) if condition.level == STALLED and moves_group else SERVES_ALL
+
+
+def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> Rating:
+    """Return the fitness that follows from the facts.
+
+    :param losses: how many parts have each loss. Thousands of addresses have only a few different ones.
+    """
+    level = min((it.level for it in losses), default=Level.GOOD)
+    # Routers choose among many holders, so a holder that only some of them reach need not give way.
+    lost = sum((it.ports + (0 if role.has_many_holders else it.reach)) * count for it, count in losses.items()) / 1000
+    if lost or role.is_second_choice:
+        # Logarithmic: one more fault shows beside a few that all nodes share, and thousands still fit the scale.
+        share = (SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
+        level = min(level, max(share, LAST_CHOICE))
+    addresses = [it for it in losses if it.is_address]
+    if addresses and all(it.serves_nobody for it in addresses):
+        level = min(level, SERVES_NONE)
+    if addresses and all(it.is_down for it in addresses):
+        level = Level.FAILED
+    value = 0 if any(it.fails_check for it in losses) else int(level)
+    return Rating(
+        value=value,
+        offered=0 if not role.is_holder and any(it.is_doubted for it in checks) else value,
+        without_checks=int(level),
+        # A check that an edit adds ends no tenure before its first answer.
+        passes_checks=all(role.is_holder if it.passes is None else it.passes for it in checks),
+        weights=sum(it.weight for it in checks),
+    )
+
+
+@define
+class _Subject:
+    """An address with its listeners, or another part: the arguments of `find_loss`, and its result."""
+
+    own: Condition = WELL
+    listeners: dict[str, Condition] = field(factory=dict[str, Condition])
+    moves_group: bool | None = None
+    loss: Loss | None = None
+
+
+class Facts:
+    """The facts that count now. Each setter replaces one fact, so their order has no effect on the result."""
+
+    def __init__(self) -> None:
+        self.role = Role()
+        self.checks: dict[str, Check] = {}
+        self._subjects: dict[str, _Subject] = {}
+        self._losses = Counter[Loss]()
+        self._unwell: dict[str, Condition] = {}
+
+    def is_address(self, part: str) -> bool:
+        """Return whether a part is an address of the group."""
+        return part in self._subjects and self._subjects[part].moves_group is not None
+
+    def condition_of(self, part: str) -> Condition:
+        """Return the condition of a part."""
+        return self._unwell.get(part, WELL)
+
+    def set_address(self, part: str, moves_group: bool | None) -> None:
+        """Make a part an address of the group; see `find_loss`."""
+        self._subjects.setdefault(part, _Subject()).moves_group = moves_group
+        self._update_loss(part)
+
+    def set_condition(self, part: str, condition: Condition | None, address: str = "") -> None:
+        """Replace the condition of a part, or remove it with None. A listener names its address."""
+        if condition is None or condition == WELL:
+            self._unwell.pop(part, None)
+        else:
+            self._unwell[part] = condition
+        subject = self._subjects.setdefault(address or part, _Subject())
+        if not address:
+            subject.own = condition or WELL
+        elif condition is None:
+            subject.listeners.pop(part, None)
+        else:
+            subject.listeners[part] = self.condition_of(part)
+        self._update_loss(address or part)
+
+    def rate(self) -> Rating:
+        """Return the fitness."""
+        return rate(self._losses, self.checks.values(), self.role)
+
+    def find_reason(self) -> str:
+        """Name the worst part and its fault; of equally bad parts, the first by name."""
+        ranked: list[tuple[int, bool, float, str, str]] = []
+        for part, condition in self._unwell.items():
+            level = _level_of(condition, self._subjects[part].moves_group if part in self._subjects else None)
+            ranked.append((level, condition.level > Level.FAILED, condition.served, part, condition.reason))
+        if not ranked:
+            return ""
+        *_, part, reason = min(ranked)
+        return f"{part}: {reason}" if reason else ""
+
+    def _update_loss(self, name: str) -> None:
+        subject = self._subjects[name]
+        if subject.loss is not None:
+            self._losses[subject.loss] -= 1
+            if not self._losses[subject.loss]:
+                del self._losses[subject.loss]
+        if subject.moves_group is None and subject.own == WELL and not subject.listeners:
+            del self._subjects[name]
+            return
+        subject.loss = find_loss(subject.own, subject.listeners.values(), subject.moves_group)
+        self._losses[subject.loss] += 1
