@@ -47,7 +47,7 @@ class Pair:
             self._arp = stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM))
             self._arp.bind(("e0", 0x0806))
 
-    def start(self, host: str, program: str, text: str) -> None:
+    def start(self, host: str, program: str, text: str, *options: str) -> None:
         """Start keepalived, haproxy or kubevip with a configuration."""
         stem = self.folder / f"{host}-{program}"
         file = self.configure(host, program, text)
@@ -57,6 +57,7 @@ class Pair:
             arguments = [find_program(program), "-db", "-f", file]
         else:
             arguments = [find_program(program), "-nlP", "-f", file, "-p", f"{stem}.pid", "-r", f"{stem}-vrrp.pid"]
+        arguments += options
         daemon = Daemon(host=self.network.hosts[host], arguments=arguments, log=stem.with_suffix(".log"))
         self.daemons[host, program] = daemon
         self._stack.callback(daemon.kill)

@@ -67,7 +67,7 @@ class Node:
     def __init__(self, name: str) -> None:
         self.name, self.reports, self.wills, self.vips = name, [], {}, [VIP]
         self.fitness, self.is_drained, self.scope = Latest(100), Latest(False), CancelScope()
-        self.election = None
+        self.election, self.has_all_up = None, True
 
     @property
     def holds(self) -> bool:
@@ -107,6 +107,7 @@ class Segment:
             placement=Placement(**placement),
             grace_seconds=1,
             vips=lambda: node.vips,
+            has_all_up=lambda: node.has_all_up,
         )
 
         def will(order, function, payload) -> None:

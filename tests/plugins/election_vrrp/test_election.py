@@ -114,7 +114,7 @@ async def test_holder_leaves_its_goodbye_as_a_will(tmp_path) -> None:
         ((device, source, destination, payload),) = json.loads(*first.wills.values())
         source, destination = (ip_address(bytes.fromhex(it)) for it in (source, destination))
         said = decode(Packet(source=source, destination=destination, payload=bytes.fromhex(payload)))
-        assert (device, str(source), said) == ("e0", "10.0.0.1", evolve(ADVERT, priority=0))
+        assert (device, str(source), said) == ("e0", "10.0.0.1", evolve(ADVERT, priority=0, is_silenced=True))
         assert set(second.wills.values()) == {None}
 
 

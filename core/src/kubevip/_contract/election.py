@@ -31,7 +31,9 @@ class Leading:
     resort; None: the election has no ranks. A holder that `is_draining` still answers, but attracts no clients.
 
     `needs_probes`: the election cannot rule out another holder, so announcers ask the network for each address first,
-    and wait while another machine answers. It is read when a term begins.
+    and wait while another machine answers. It is read when a term begins. So is `vacant_until`, an exception to that:
+    the previous holder has had all addresses, has silenced them, and no other node can take them before that time. An
+    announcer that has heard the previous holder announce an address may raise it without probes until then.
     """
 
     term: int
@@ -39,6 +41,7 @@ class Leading:
     cause: Cause | None = None
     lease: Lease | None = field(default=None, eq=False)
     needs_probes: bool = False
+    vacant_until: float = field(default=-math.inf, eq=False)
     rank: int | None = field(default=None, eq=False)
     is_draining: bool = field(default=False, eq=False)
 
@@ -80,6 +83,7 @@ class Candidacy:
     `fitness_without_checks`: the fitness if all checks passed, for an election that weighs checks itself.
     `weights`: the sum of the `NodeCheck.weight`s that count now, for an election with priorities.
     `may_lead()`: False while the core would refuse to lead, and end the candidacy; see `Group.withdraws_when_unfit`.
+    `has_all_up()`: whether every address of the group is up on this node.
     """
 
     group: str
@@ -96,3 +100,4 @@ class Candidacy:
     fitness_without_checks: Latest[int] = field(factory=lambda: Latest(100))
     weights: Latest[int] = field(factory=lambda: Latest(0))
     may_lead: Callable[[], bool] = lambda: True
+    has_all_up: Callable[[], bool] = lambda: False

@@ -132,8 +132,10 @@ class Tenure:
         *,
         lease: Lease | None = None,
         needs_probes: bool = False,
+        vacant_until: float = -math.inf,
     ) -> None:
         self._group, self._term, self._cause, self._needs_probes = group, term, cause, needs_probes
+        self._vacant_until = vacant_until
         self._lease, self._has_own_lease = lease or Lease(valid_until), lease is None
         self._ends_at = math.inf  # when it ends although its lease goes on
         self._began_at = current_time()
@@ -176,6 +178,11 @@ class Tenure:
     def needs_probes(self) -> bool:
         """Whether another machine may still hold the group's addresses; see `Leading.needs_probes`."""
         return self._needs_probes
+
+    @property
+    def is_vacant(self) -> bool:
+        """Whether the previous holder's addresses are still known to be silent; see `Leading.vacant_until`."""
+        return current_time() < self._vacant_until
 
     @property
     def lease(self) -> Lease:

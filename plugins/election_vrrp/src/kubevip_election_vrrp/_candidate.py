@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import zlib
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
@@ -47,11 +48,15 @@ class Candidate:
         self._vips: tuple[VirtualIP, ...] = ()
         self._reported: Leading | Following = Following()
         self._timer, self._rivalries = CancelScope(), Latest(0)
+        self._read_at = -math.inf  # when the sockets were last read
+        self._is_sole_holder = False  # at the last advert: this node had all addresses up, and heard no rival
         self._will: bytes | None = b""  # unknown: the process before this one may have left one
         self._will_order = _FIRST_WILL + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
 
     async def run(self, held_until: float) -> None:
         """Stand until cancelled; a holder then says goodbye. The core has silenced the addresses by that time.
+
+        After a crash the keeper says goodbye, when it has closed the fence.
 
         :param held_until: the process before this one has asked the backups to wait until then.
         """
@@ -77,7 +82,7 @@ class Candidate:
                             await sleep_forever()
             except get_cancelled_exc_class():
                 if self.router.state is State.HOLDER:
-                    self._send(GOODBYE, self.config.interval_seconds)
+                    self._send(GOODBYE, self.config.interval_seconds, is_silenced=self._is_sole_holder)
                 raise
 
     @property
@@ -95,14 +100,7 @@ class Candidate:
         self._follow_vips()
         self._update_rank(now)
         router.set_link(all([port.is_up() for port in self.ports]), now)
-        for port in self.ports:
-            for source, advert in port.receive():
-                # The first router alone breaks ties: each of two nodes may have the higher address on one device.
-                wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
-                name, interval = self._name_of(source), advert.interval_seconds
-                router.hear(
-                    Heard(sender=name, priority=advert.priority, interval_seconds=interval, wins_tie=wins_tie), now
-                )
+        self._receive(now)
         priority = router.tick(now)
         if router.state is not State.HOLDER:
             self._report_following()
@@ -114,6 +112,27 @@ class Candidate:
         if router.rivalries != self._rivalries.value:
             self._rivalries.set(router.rivalries)
         self._timer.deadline = router.due
+
+    def _receive(self, now: float) -> None:
+        """Pass the adverts that have come to the router."""
+        # A goodbye may have waited in the socket while this process hung. Only the last reading bounds its age.
+        read_before, self._read_at = self._read_at, now
+        for port in self.ports:
+            for source, advert in port.receive():
+                # The first router alone breaks ties: each of two nodes may have the higher address on one device.
+                wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
+                is_silenced = advert.is_silenced and not self._hears_mismatch()
+                heard = Heard(
+                    sender=self._name_of(source),
+                    priority=advert.priority,
+                    interval_seconds=advert.interval_seconds,
+                    wins_tie=wins_tie,
+                    silenced_after=read_before if is_silenced else -math.inf,
+                )
+                self.router.hear(heard, now)
+
+    def _hears_mismatch(self) -> bool:
+        return any(port.hears_mismatch for port in self.ports)
 
     def _follow_vips(self) -> None:
         vips = tuple(self._candidacy.vips())
@@ -145,8 +164,8 @@ class Candidate:
             return others[0].name
         return next((it.name for it in others if it.address == source), str(source))
 
-    def _send(self, priority: int, interval_seconds: float) -> bool:
-        return all([port.send(priority, interval_seconds) for port in self.ports])
+    def _send(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> bool:
+        return all([port.send(priority, interval_seconds, is_silenced=is_silenced) for port in self.ports])
 
     def _report_following(self) -> None:
         holder = self.router.holder  # yielding to it is no fault, though it leaves no time to withdraw
@@ -163,12 +182,21 @@ class Candidate:
         else:
             cause = Cause(kind=takeover.kind, why=takeover.why, silent_since=takeover.silent_since, stood_at=now)
             term, needs_probes = next(_TERMS), takeover is not UPGRADED
-        self._reported = Leading(term=term, valid_until=self.router.valid_until, cause=cause, needs_probes=needs_probes)
+        self._reported = Leading(
+            term=term,
+            valid_until=self.router.valid_until,
+            cause=cause,
+            needs_probes=needs_probes,
+            vacant_until=takeover.vacant_until,
+        )
         self._candidacy.report(self._reported)
+        # A holder that never got an address, as when a probe was answered, cannot promise that the address is silent.
+        has_rival = self.router.has_rival(now) or self._hears_mismatch()
+        self._is_sole_holder = self.router.rank.is_fit and self._candidacy.has_all_up() and not has_rival
         goodbyes = (
             (port.site.device, it.source.packed, it.destination.packed, it.payload)
             for port in self.ports
-            for it in port.make_packets(GOODBYE, self.config.interval_seconds)
+            for it in port.make_packets(GOODBYE, self.config.interval_seconds, is_silenced=self._is_sole_holder)
             if port.site is not None
         )
         self._leave_will(raw.make_will(goodbyes))

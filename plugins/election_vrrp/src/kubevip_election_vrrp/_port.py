@@ -142,17 +142,17 @@ class Port:
             self._set_trouble("")
         return has_carrier
 
-    def make_packets(self, priority: int, interval_seconds: float) -> list[Packet]:
+    def make_packets(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> list[Packet]:
         """Return an advert for each destination; none while there is no socket."""
         if self.site is None:
             return []
-        advert = evolve(self.advert, priority=priority, interval_seconds=interval_seconds)
+        advert = evolve(self.advert, priority=priority, interval_seconds=interval_seconds, is_silenced=is_silenced)
         return [encode(advert, self.site.source, destination) for destination in self.site.destinations]
 
-    def send(self, priority: int, interval_seconds: float) -> bool:
+    def send(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> bool:
         """Advertise; return False if the socket is of no use any more."""
         errors: list[OSError] = []
-        packets = self.make_packets(priority, interval_seconds)
+        packets = self.make_packets(priority, interval_seconds, is_silenced=is_silenced)
         for packet in packets:
             try:
                 assert self._link is not None  # there is a site
@@ -189,6 +189,11 @@ class Port:
                     self.ignored[mismatch.key] += 1
                     continue
             yield packet.source, advert
+
+    @property
+    def hears_mismatch(self) -> bool:
+        """Whether a machine has lately sent adverts that differ from this node's, and so may hold the addresses."""
+        return any(current_time() < it.until for it in self._mismatches.values())
 
     def problems(self) -> list[ProblemDetail]:
         """Return the current problems."""

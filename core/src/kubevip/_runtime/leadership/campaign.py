@@ -134,7 +134,13 @@ class Campaign:
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
             begun = Tenure(
-                self._group, now.term, now.valid_until, now.cause, lease=now.lease, needs_probes=now.needs_probes
+                self._group,
+                now.term,
+                now.valid_until,
+                now.cause,
+                lease=now.lease,
+                needs_probes=now.needs_probes,
+                vacant_until=now.vacant_until,
             )
             begun._set_rank(now.rank, now.is_draining)
             self._put(begun)

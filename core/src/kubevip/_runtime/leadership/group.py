@@ -180,6 +180,7 @@ class GroupTask:
             fitness_without_checks=fitness.without_checks,
             weights=fitness.weights,
             may_lead=lambda: not self._is_barred,
+            has_all_up=fitness.has_all_up,
         )
         if supports(election, SupportsFitness) and not self._group.withdraws_when_unfit:
             await campaign()

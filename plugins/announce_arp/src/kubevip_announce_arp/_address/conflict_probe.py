@@ -10,7 +10,8 @@ address beforehand, from the marks of announcements:
 | another cluster, after a member did | two quick probes |
 | nobody, or never a member | all probes that are configured |
 
-A tenure that `needs_probes` always has the two quick probes, whoever announced the address last.
+A tenure that `needs_probes` has the two quick probes, whoever announced the address last. The exception is a tenure
+that `is_vacant`: if another member announced the address last, that member has silenced it, and nothing is asked.
 
 A node that begins to stand by sends one probe with its mark, and a holder that runs kubevip announces the address
 again. The election's leader and term prove nothing: the former leader may have been refused the address.
@@ -140,7 +141,10 @@ class ConflictProbe:
 
     def has_to_ask(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
         """Return whether `ask` would probe for an address."""
-        is_certain = vip.address in self._certain and not tenure.needs_probes
+        if tenure.needs_probes:
+            is_certain = vip.address in self._announced_by and tenure.is_vacant
+        else:
+            is_certain = vip.address in self._certain
         return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:

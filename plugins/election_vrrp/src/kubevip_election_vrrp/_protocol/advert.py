@@ -18,6 +18,9 @@ NO_AUTHENTICATION, PASS = 0, 1
 
 _HEADER = struct.Struct("!BBBBHH")  # version and type, ID, priority, count, interval, checksum
 _ADVERTISEMENT, _TRAILER_BYTES = 1, 8
+#: The highest of the four reserved bits before the interval of version 3. RFC 9568 5.2.6 asks senders to clear them and
+#: receivers to ignore them. So keepalived and routers never set this bit, and read a goodbye with it as any other.
+_SILENCED = 0x8000
 _CHECKSUMS: tuple[Checksum, ...] = ("keepalived", "rfc9568", "keepalived-1.3")
 
 
@@ -27,7 +30,10 @@ class Malformed(ValueError):
 
 @frozen(kw_only=True)
 class Advert:
-    """The fields of an advert. `addresses` are packed; `authentication` and `password` belong to version 2."""
+    """The fields of an advert. `addresses` are packed; `authentication` and `password` belong to version 2.
+
+    `is_silenced` is kubevip's own, for a goodbye of version 3: the sender had all addresses, and has silenced them.
+    """
 
     version: int
     router_id: int
@@ -37,6 +43,7 @@ class Advert:
     authentication: int = NO_AUTHENTICATION
     password: bytes = field(default=b"", repr=False)
     checksum: Checksum = "keepalived"
+    is_silenced: bool = False
 
 
 @frozen(kw_only=True)
@@ -56,7 +63,7 @@ def encode(advert: Advert, source: IPAddress, destination: IPAddress) -> Packet:
         timing = advert.authentication << 8 | round(advert.interval_seconds)
         body += advert.password[:_TRAILER_BYTES].ljust(_TRAILER_BYTES, b"\0")
     else:
-        timing = round(advert.interval_seconds * 100)
+        timing = round(advert.interval_seconds * 100) | _SILENCED * advert.is_silenced
     fields = (advert.version << 4 | _ADVERTISEMENT, advert.router_id, advert.priority, len(advert.addresses), timing)
     unsummed = Packet(source=source, destination=destination, payload=_HEADER.pack(*fields, 0) + body)
     payload = _HEADER.pack(*fields, _sum_up(unsummed, advert.version, advert.checksum)) + body
@@ -94,6 +101,7 @@ def decode(packet: Packet, expected: Checksum = "keepalived") -> Advert:
         authentication=authentication,
         password=payload[end:].rstrip(b"\0") if authentication == PASS else b"",
         checksum=checksum,
+        is_silenced=version == 3 and priority == 0 and timing & 0xF000 == _SILENCED,
     )
 
 

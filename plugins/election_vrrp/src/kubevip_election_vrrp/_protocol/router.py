@@ -8,6 +8,7 @@ It differs from the RFC in ways that keepalived cannot mind:
 - An unfit holder goes on holding with a low priority, and offers the group by priority 0 now and then. So a fit
   backup takes over even without preemption, and the address stays up when all are unfit.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again.
+- A goodbye may say that the addresses are silent. The other node of a pair may then take them without probes.
 """
 
 from __future__ import annotations
@@ -63,21 +64,26 @@ def rank_of(priority: int, fitness: int) -> Rank:
 
 @frozen(kw_only=True)
 class Heard:
-    """A valid advert of a peer. `wins_tie`: its source is the higher address."""
+    """A valid advert of a peer. `wins_tie`: its source is the higher address.
+
+    `silenced_after` is for a goodbye whose sender has silenced all addresses: a time before the sender did so.
+    """
 
     sender: str
     priority: int
     interval_seconds: float
     wins_tie: bool = False
+    silenced_after: float = -math.inf
 
 
 @frozen(kw_only=True)
 class Takeover:
-    """The reason for which a router became the holder, as in `kubevip.Cause`."""
+    """The reason for which a router became the holder, as in `kubevip.Cause`, and `Leading.vacant_until`."""
 
     kind: str
     why: str
     silent_since: float | None = None
+    vacant_until: float = -math.inf
 
 
 _FIRST, UPGRADED = Takeover(kind="first", why="first"), Takeover(kind="upgraded", why="upgraded")
@@ -107,6 +113,10 @@ class Router:
     def interval_at(self, now: float) -> float:
         """Return the interval that an advert carries now."""
         return max(self._interval, math.ceil(100 * max(self._pause_until - now, 0) / LEASE_INTERVALS) / 100)
+
+    def has_rival(self, now: float) -> bool:
+        """Return whether another holder has advertised beside this one lately."""
+        return now < self._rival_at + 3 * self._interval
 
     def pause(self, until: float, now: float) -> None:
         """Make backups wait until `until` (version 3); minus infinity ends that. A holder advertises it at once."""
@@ -177,7 +187,10 @@ class Router:
 
     def _hear_goodbye(self, advert: Heard, now: float) -> None:
         before = OWNER if self.holder is None else self.holder.priority
-        self.holder, self.takeover = None, Takeover(kind="stopped", why=f"{advert.sender} gave it up", silent_since=now)
+        self.holder = None
+        self.takeover = Takeover(
+            kind="stopped", why=f"{advert.sender} gave it up", silent_since=now, vacant_until=self._vacant_until(advert)
+        )
         self.due = now + self._skew(advert.interval_seconds)
         if not self.rank.is_fit and before >= self.rank.priority:
             self.due += advert.interval_seconds  # if that was an offer, the holder's next advert comes first
@@ -185,6 +198,16 @@ class Router:
             as_good = sum(priority >= self.rank.priority for priority in self.other_priorities)
             if len(self.other_priorities) == 1 or as_good <= (before >= self.rank.priority):
                 self.due = now
+
+    def _vacant_until(self, goodbye: Heard) -> float:
+        """Return until when no other node can have the addresses after a goodbye.
+
+        The sender listens for three intervals before it holds again. A third member might miss this node's advert and
+        take over at the same moment, so only a pair can be sure.
+        """
+        if self.other_priorities is None or len(self.other_priorities) != 1:
+            return -math.inf
+        return goodbye.silenced_after + LEASE_INTERVALS * min(goodbye.interval_seconds, self._interval)
 
     def _hear_as_backup(self, advert: Heard, now: float) -> None:
         is_worse = self.rank.is_fit and advert.priority < self.rank.priority
