@@ -1,5 +1,10 @@
 from __future__ import annotations
 
+import io
+
+import pytest
+
+from kubevip_dataplane._control.workers import spawn
 from kubevip_dataplane._control.workers.spawn import (
     ASK_SECONDS,
     MOST_AT_FIRST,
@@ -40,3 +45,19 @@ def test_one_answer_is_enough_for_all_probes() -> None:
     for _ in range(1000):
         assert liveness.ask(0.0)
         liveness.record_answer()
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("state", "waited"), [("R", None), ("S", 2.0), ("T", 2.0)])
+async def test_wait_that_still_lasts_is_not_taken_for_a_hang(monkeypatch, state: str, waited: float | None) -> None:
+    """The kernel's numbers stand still for a process in the run queue, as for one that is stopped."""
+
+    def read(path: str, *_, **__):
+        is_schedstat = path.endswith("schedstat")
+        return io.StringIO("7 2000000000 3") if is_schedstat else io.BytesIO(f"1 (a) b) {state} 0".encode())
+
+    process = spawn.WorkerProcess(("-c", ""))
+    with process.channel:
+        await process.wait()
+    monkeypatch.setattr(spawn, "open", read, raising=False)
+    assert [process.waited_seconds() for _ in range(2)] == [2.0, waited]

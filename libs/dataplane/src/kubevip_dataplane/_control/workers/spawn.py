@@ -65,6 +65,7 @@ class WorkerProcess:
                 raise
             finally:
                 signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        self._ran = ""  # its time on a processor, as last read
         self._pidfd: int | None = None
         with contextlib.suppress(OSError, AttributeError):
             self._pidfd = os.pidfd_open(self._process.pid)
@@ -75,12 +76,22 @@ class WorkerProcess:
         return self._process.pid
 
     def waited_seconds(self) -> float | None:
-        """Return how long the process has waited for a processor so far; None where the kernel does not report it."""
+        """Return how long the process has waited for a processor so far; None where the kernel does not report it.
+
+        The kernel adds a wait only when it is over. So the result is None, too, for a process that is ready to run and
+        has not run since the last call.
+        """
         try:
             with open(f"/proc/{self._process.pid}/schedstat", encoding="ascii") as file:
-                return int(file.read().split()[1]) / 1e9  # Documentation/scheduler/sched-stats.rst
+                ran, waited = file.read().split()[:2]  # Documentation/scheduler/sched-stats.rst
+            has_run, self._ran = ran != self._ran, ran
+            return int(waited) / 1e9 if has_run or not self._is_runnable() else None
         except (OSError, IndexError, ValueError):
             return None
+
+    def _is_runnable(self) -> bool:
+        with open(f"/proc/{self._process.pid}/stat", "rb") as file:
+            return file.read().rpartition(b")")[2].split()[0] == b"R"  # proc_pid_stat(5)
 
     def kill(self) -> None:
         """End the process at once; harmless when it has ended."""
