@@ -223,6 +223,18 @@ class SupportsEdits(Protocol):
 
 
 @runtime_checkable
+class SupportsQuickClose(Protocol):
+    """A `Standby` that can listen again while it still resets the connections of its last tenure."""
+
+    def stop_waiting(self) -> None:
+        """Let the `close` for the last tenure return at once, whether it has begun or not. The resets go on.
+
+        Without such a `close` this does nothing. The core calls it whenever the node begins to lead the group.
+        """
+        ...
+
+
+@runtime_checkable
 class SupportsStatus(Protocol):
     """A service that has a status of its own for `kubevip status`.
 
@@ -246,14 +258,14 @@ class SupportsTakeover(Protocol):
 
 @runtime_checkable
 class SupportsSlowStart(Protocol):
-    """An announcer that may need seconds to enter `announce`, and fails by itself when that takes too long.
+    """An announcer or a proxy that may need seconds to start an address or a listener, and bounds that time itself.
 
-    A node is unfit for a group when an address has neither come up nor failed a few seconds after the tenure began.
+    A holder is unfit for a group when an address or its listener has neither started nor failed after a few seconds.
     """
 
     @property
     def max_start_seconds(self) -> float:
-        """How long the announcer may take; the core waits so much longer."""
+        """How long a start may take; the core waits so much longer."""
         ...
 
 

@@ -72,12 +72,12 @@ class BoundListeners:
         """The names of the listeners."""
         return [task.name for _, task in self._running.values()]
 
-    def find_waiting(self) -> str:
-        """Return the name of a listener that neither listens nor has failed; "" if there is none."""
-        for _, task in self._running.values():
+    def find_waiting(self) -> BoundListener | None:
+        """Return a listener that neither listens nor has failed."""
+        for bound, task in self._running.values():
             if task.is_waiting:
-                return task.name
-        return ""
+                return bound
+        return None
 
     async def run(self) -> None:
         """Keep a task for each wanted listener, until cancelled; afterwards no listener listens or drains."""
@@ -157,6 +157,11 @@ class BoundListeners:
                     tg.start_soon(task.close)
                 for ended in self._leaving.values():
                     tg.start_soon(ended.wait)
+
+    def stop_waiting(self) -> None:
+        """Let the `close` for the last tenure return soon. New clients must not wait for thousands of resets."""
+        for _, task in self._running.values():
+            task.stop_waiting()
 
     async def close_unattended(self, ended: Tenure) -> None:
         """Close the listeners if their tenure ended before the task of their address had its turn."""

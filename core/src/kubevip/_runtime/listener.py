@@ -38,7 +38,7 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.supervise import describe_error, supervise
-from kubevip.abc import SupportsEdits, SupportsStandby
+from kubevip.abc import SupportsEdits, SupportsQuickClose, SupportsStandby
 from kubevip.errors import ProxyError
 
 if TYPE_CHECKING:
@@ -193,6 +193,11 @@ class ListenerTask:
             self._show(is_listening=False, health=ListenerHealth())
             await self._standby.close()
         await self._tenures.unwound()
+
+    def stop_waiting(self) -> None:
+        """Let the `close` for the last tenure return before all connections are reset, if the proxy can do that."""
+        if supports(self._standby, SupportsQuickClose):
+            self._standby.stop_waiting()
 
     async def _serve_in_tenures(self, proxy: Proxy) -> None:
         if supports(proxy, SupportsStandby):

@@ -142,6 +142,8 @@ class Takeovers:
         """Raise the addresses of a group that this node leads from now on."""
         self._tenures[tenure.group] = tenure
         self._sum_up_group(tenure, is_taking=True)
+        for address in self._ready.get(tenure.group, ()):
+            address.listeners.stop_waiting()  # they may still be closing, if a lease has lapsed and is back
         self._ask_to_raise(tenure.group, self._ready.get(tenure.group, ()))
 
     def end(self, tenure: Tenure) -> None:

@@ -177,13 +177,16 @@ class VirtualIPTask:
         if tenure is None or self._is_retired:
             return None
         if self._is_held:
-            listener = self._bound.find_waiting()
-            return Wait(tenure, self._vip.name, f"its listener {listener}", 0.0) if listener else None
-        if (finding := self._judge()) is not None and finding.health.level is Level.FAILED:
+            if (listener := self._bound.find_waiting()) is None:
+                return None
+            what, services = f"its listener {listener.balancer.name}", [listener.proxy.content.value]
+        elif (finding := self._judge()) is not None and finding.health.level is Level.FAILED:
             return None
-        opened = [slot.content.value for slot in self._announcers]
-        extra_seconds = sum(it.max_start_seconds for it in opened if supports(it, SupportsSlowStart))
-        return Wait(tenure, self._vip.name, f"one of its announcers ({', '.join(self._vip.announcers)})", extra_seconds)
+        else:
+            what = f"one of its announcers ({', '.join(self._vip.announcers)})"
+            services = [slot.content.value for slot in self._announcers]
+        extra_seconds = sum(it.max_start_seconds for it in services if supports(it, SupportsSlowStart))
+        return Wait(tenure, self._vip.name, what, extra_seconds)
 
     def note_stall(self, reason: str) -> None:
         """Count the address as stalled, or no longer; see `stalls.Watched`."""

@@ -27,7 +27,7 @@ LOOK_SECONDS = 1.0
 
 
 class Wait(NamedTuple):
-    """What an address waits for in a tenure, and by how many seconds its announcers extend the limit."""
+    """What an address waits for in a tenure, and by how many seconds its plugins extend the limit."""
 
     tenure: Tenure
     vip: str
