@@ -7,6 +7,8 @@ control -> worker
 `open`                id, backends, options; one listening socket comes along (SCM_RIGHTS)
 `watch`               id, backends, check: run that health check; one worker does it for all
 `backends`            id, backends, drain: for new connections; those to removed backends may go on for `drain`
+`update`              id, changed, removed, drain: as `backends`, with only the backends that are new or differ, and the
+                      keys of the removed ones. New backends come last, unless `order` lists all keys
 `edit`                id, options, and the fields of `backends`: both apply at once, and no connection ends
 `close`               id, drain: stop listening, end connections after `drain`; again: a new end for a drain. With
                       keepsIdle an idle connection of HTTP stays for one more request

@@ -316,7 +316,7 @@ class Backends:
         target.is_asked = False
 
     def _count(self, target: Target, step: int) -> None:
-        if any(target is own for own in self._targets):  # a removed backend does not count
+        if target in self._targets:  # a removed backend does not count
             self._down += step
             self.changes += 1
 

@@ -51,6 +51,11 @@ class Rendezvous:
         self._keys = [key.encode() for key in keys]
         self._weights = tuple(weights)
 
+    @staticmethod
+    def score(key: str, weight: int, client: str) -> float:
+        """Return the number of one candidate for a client; `choose` returns the first candidate with the highest."""
+        return _score(blake2b(f"{client} {key}".encode(), digest_size=8).digest(), weight)
+
     def choose(self, candidates: Iterable[int], client: str) -> int | None:
         """Return the candidate that belongs to `client`; None when there are none."""
         start = blake2b(client.encode() + b" ", digest_size=8)
@@ -58,8 +63,12 @@ class Rendezvous:
         for index in candidates:
             digest = start.copy()
             digest.update(self._keys[index])
-            share = (int.from_bytes(digest.digest(), "big") + 0.5) / 2**64  # between 0 and 1, never either
-            score = -self._weights[index] / math.log(share)  # so that each wins as often as its weight says
+            score = _score(digest.digest(), self._weights[index])
             if score > most:
                 best, most = index, score
         return best
+
+
+def _score(digest: bytes, weight: int) -> float:
+    share = (int.from_bytes(digest, "big") + 0.5) / 2**64  # between 0 and 1, never either
+    return -weight / math.log(share)  # so that each wins as often as its weight says

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from time import time  # noqa: TID251 -- since when a backend is down is for people and decides nothing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
 from kubevip import BackendHealth, ListenerHealth, RequestCounts, RouteHealth
+from kubevip_dataplane._backends.differences import find_changed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -28,17 +29,16 @@ class Traffic:
 
 
 _NOT_COUNTED: Mapping[str, Traffic] = {}
-_UNUSED = Traffic()
 _NO_REQUESTS = RequestCounts()
 
+#: Of the backends that go down or come up in one report, so many get a line of their own in the log.
+MAX_LOGGED = 10
 
-def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequence[int]]]) -> dict[str, Traffic]:
-    """Return the sums of the workers' counts, by `str(backend)`."""
-    sums = dict.fromkeys(map(str, backends), _UNUSED)
-    for key in {key for report in reports for key in report}:
-        connections, accepted, transferred = map(sum, zip(*(it[key] for it in reports if key in it), strict=True))
-        sums[key] = Traffic(connections=connections, accepted=accepted, transferred_bytes=transferred)
-    return sums
+
+def add_traffic(counts: Iterable[Sequence[int]]) -> Traffic:
+    """Return the sum of the workers' counts for one backend."""
+    connections, accepted, transferred = map(sum, zip(*counts, strict=True))
+    return Traffic(connections=connections, accepted=accepted, transferred_bytes=transferred)
 
 
 def read_requests(by_class: Sequence[int], by_latency: Sequence[int], sum_seconds: float) -> RequestCounts:
@@ -56,8 +56,16 @@ def add_requests(counts: Iterable[RequestCounts]) -> RequestCounts:
     )
 
 
+def add_encoded_requests(counts: Iterable[Sequence[Any]]) -> RequestCounts:  # Any: JSON
+    """Return the sum of counts that `Tally.wire` has encoded."""
+    parts = [read_requests(*one) for one in counts]
+    return parts[0] if len(parts) == 1 else add_requests(parts)
+
+
 class HealthTeller:
     """Reports the health of the listener `name`, and remembers since when each backend has been down.
+
+    It keeps the row of each backend, and builds a new row only when the facts about that backend have changed.
 
     :param needs_backends: False for a listener that answers by itself, so that having no backend is no problem.
     """
@@ -65,7 +73,14 @@ class HealthTeller:
     def __init__(self, name: str, report: Callable[[ListenerHealth], None], *, needs_backends: bool = True) -> None:
         self.name, self._report, self.needs_backends = name, report, needs_backends
         self._reported: ListenerHealth | None = None
-        self._down_since: dict[str, float] = {}
+        self._listed: Sequence[Backend] = ()
+        self._backends: dict[str, Backend] = {}  # all these mappings are by `str(backend)`
+        self._used: set[str] = set()  # the backends with a weight
+        self._down: dict[str, str] = {}
+        self._traffic: dict[str, Traffic] = {}
+        self._requests: dict[str, RequestCounts] | None = None
+        self._all_requests: RequestCounts | None = None
+        self._rows: dict[str, BackendHealth] = {}
 
     def tell(
         self,
@@ -78,6 +93,7 @@ class HealthTeller:
         accepted: int = 0,
         connect_errors: int = 0,
         traffic: Mapping[str, Traffic] = _NOT_COUNTED,
+        default_traffic: Traffic | None = None,
         requests: Mapping[str, RequestCounts] | None = None,
         is_broken: bool = False,
         is_unusable: bool = False,
@@ -92,17 +108,17 @@ class HealthTeller:
 
         :param down: why backends are down, by `str(backend)`.
         :param traffic: each backend's share of the connections, likewise, if that is counted.
+        :param default_traffic: the share of a backend that `traffic` lacks; the same in each call.
         :param requests: the requests that each backend answered, likewise; requests under other keys count for the
             listener alone. None: requests are not counted.
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
         :param warning: a fault that no client notices yet.
         :param routes: the backends of each route, by its name; `route_requests` has its requests, if they are counted.
         """
-        now = time()
-        used = {str(backend) for backend in backends if backend.weight}
-        down = {key: reason for key, reason in down.items() if key in used}
-        self._down_since = {key: self._down_since.get(key, now) for key in down}
-        known = tuple(self._backend(backend, down, traffic, requests) for backend in backends)
+        changed = self._set_backends(backends) | self._set_down(down) | self._set_counts(traffic, requests)
+        self._update_rows(changed, default_traffic)
+        used, down, known = self._used, self._down, tuple(self._rows.values())
+        up = used - down.keys() if routes else used
         if used and len(down) == len(used):
             problem = problem or f"none of its {len(used)} backends answers"
         elif not used and self.needs_backends:
@@ -118,7 +134,7 @@ class HealthTeller:
                 RouteHealth(
                     name=name,
                     backends=len(keys),
-                    backends_up=sum(key in used and key not in down for key in keys),
+                    backends_up=len(up.intersection(keys)),
                     requests=None if requests is None else (route_requests or {}).get(name, _NO_REQUESTS),
                 )
                 for name, keys in (routes or {}).items()
@@ -128,42 +144,70 @@ class HealthTeller:
             is_broken=is_broken,
             is_unusable=is_unusable,
             shortfall=shortfall,
-            requests=None if requests is None else add_requests(requests.values()),
+            requests=self._all_requests,
         )
         if health == self._reported:
             return None
-        self._log(health)
+        if health.warning and (self._reported is None or self._reported.warning != health.warning):
+            logger.warning("listener %s: %s", self.name, health.warning)
         self._reported = health
         self._report(health)
         return health
 
-    def _backend(
-        self,
-        backend: Backend,
-        down: Mapping[str, str],
-        traffic: Mapping[str, Traffic],
-        requests: Mapping[str, RequestCounts] | None,
-    ) -> BackendHealth:
-        key = str(backend)
-        counted = traffic.get(key)
-        return BackendHealth(
-            backend=backend,
-            is_up=key not in down,
-            reason=down.get(key, ""),
-            since=self._down_since.get(key),
-            connections=None if counted is None else counted.connections,
-            accepted=None if counted is None else counted.accepted,
-            transferred_bytes=None if counted is None else counted.transferred_bytes,
-            requests=None if requests is None else requests.get(key, _NO_REQUESTS),
-        )
+    # Each of these three returns the keys of the backends whose rows are out of date.
 
-    def _log(self, health: ListenerHealth) -> None:
-        if health.warning and (self._reported is None or self._reported.warning != health.warning):
-            logger.warning("listener %s: %s", self.name, health.warning)
-        before = {one.backend: one for one in self._reported.backends} if self._reported is not None else {}
-        for one in health.backends:
-            was_up = one.backend not in before or before[one.backend].is_up
-            if was_up and not one.is_up:
-                logger.warning("backend down listener=%r backend=%s reason=%r", self.name, one.backend, one.reason)
-            elif one.is_up and not was_up and one.backend.weight:
-                logger.info("backend up listener=%r backend=%s", self.name, one.backend)
+    def _set_backends(self, backends: Sequence[Backend]) -> set[str]:
+        if (listed := tuple(backends)) == self._listed:
+            return set()
+        before, self._listed = self._backends, listed
+        self._backends = {str(backend): backend for backend in listed}
+        self._used = {key for key, backend in self._backends.items() if backend.weight}
+        rows = self._rows
+        self._rows = {key: rows.get(key) or BackendHealth(backend=it) for key, it in self._backends.items()}
+        return find_changed(before, self._backends)
+
+    def _set_down(self, down: Mapping[str, str]) -> set[str]:
+        before, self._down = self._down, dict(down)
+        for key in down.keys() - self._used:
+            del self._down[key]
+        return find_changed(before, self._down)
+
+    def _set_counts(self, traffic: Mapping[str, Traffic], requests: Mapping[str, RequestCounts] | None) -> set[str]:
+        changed = find_changed(self._traffic, traffic)
+        self._traffic = dict(traffic)
+        if requests != self._requests:
+            is_switched = requests is None or self._requests is None
+            changed.update(self._backends if is_switched else find_changed(self._requests or {}, requests or {}))
+            self._requests = None if requests is None else dict(requests)
+            self._all_requests = None if requests is None else add_requests(requests.values())
+        return changed
+
+    def _update_rows(self, changed: set[str], default_traffic: Traffic | None) -> None:
+        now = time()
+        fallen: list[BackendHealth] = []
+        risen: list[BackendHealth] = []
+        for key in sorted(self._rows.keys() & changed):
+            before, counted, is_up = self._rows[key], self._traffic.get(key, default_traffic), key not in self._down
+            row = self._rows[key] = BackendHealth(
+                backend=self._backends[key],
+                is_up=is_up,
+                reason=self._down.get(key, ""),
+                since=None if is_up else before.since or now,
+                connections=None if counted is None else counted.connections,
+                accepted=None if counted is None else counted.accepted,
+                transferred_bytes=None if counted is None else counted.transferred_bytes,
+                requests=None if self._requests is None else self._requests.get(key, _NO_REQUESTS),
+            )
+            if is_up != before.is_up and row.backend.weight:
+                (risen if is_up else fallen).append(row)
+        self._log(fallen, risen)
+
+    def _log(self, fallen: Sequence[BackendHealth], risen: Sequence[BackendHealth]) -> None:
+        for one in fallen[:MAX_LOGGED]:
+            logger.warning("backend down listener=%r backend=%s reason=%r", self.name, one.backend, one.reason)
+        if len(fallen) > MAX_LOGGED:
+            logger.warning("listener %s: %d more backends are down", self.name, len(fallen) - MAX_LOGGED)
+        for one in risen[:MAX_LOGGED]:
+            logger.info("backend up listener=%r backend=%s", self.name, one.backend)
+        if len(risen) > MAX_LOGGED:
+            logger.info("listener %s: %d more backends are up", self.name, len(risen) - MAX_LOGGED)

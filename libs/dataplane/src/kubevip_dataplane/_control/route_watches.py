@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane._control.watching import BackendWatch, like_traffic
 from kubevip_dataplane.options import DEFAULT_ROUTE, wire_check
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from kubevip import Backend, Listener
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
+
+
+class _Layout(NamedTuple):
+    """What follows from the configuration and the addresses of names, and so outlasts the results of checks."""
+
+    made_of: Sequence[Mapping[str, Backend]]
+    by_key: Mapping[str, Backend]
+    backends: tuple[Backend, ...]
+    used: int
+    routes: Mapping[str, set[str]]
 
 
 class RouteWatches:
@@ -27,10 +37,11 @@ class RouteWatches:
         self._watches: dict[int, BackendWatch] = {}  # by the index of the route; -1: the listener's own
         self._order: dict[str, int] = {}
         self._routes: Sequence[Message] = ()
+        self._known_layout: _Layout | None = None
 
     def configure(self, listener: Listener, options: Message) -> None:
         """Watch the backends of `listener` from now on; those that keep their check keep their state."""
-        self._routes = options.get("routes", ())
+        self._routes, self._known_layout = options.get("routes", ()), None
         self._order = {str(backend): index for index, backend in enumerate(listener.backends)}
         own = None if listener.health_check is None else wire_check(listener.health_check)
         checks, owners = {-1: like_traffic(own, options)}, dict[str, int]()
@@ -60,21 +71,27 @@ class RouteWatches:
         while self._watches:
             self._watches.popitem()[1].leave()
 
-    def backends(self) -> list[Backend]:
+    def backends(self) -> tuple[Backend, ...]:
         """Return the backends, one for each address, in the order of the configuration."""
-        found = {str(it): it for watch in self._watches.values() for it in watch.backends}
-        if len(self._watches) < 2:
-            return [*found.values()]
-        return sorted(found.values(), key=lambda it: self._order.get(f"{it.host}:{it.port}" if it.host else str(it), 0))
+        return self._layout().backends
 
-    def wire_backends(self) -> list[Message]:
-        """Encode the backends for a listener in a worker, in that order."""
-        wired = {wire["key"]: wire for watch in self._watches.values() for wire in watch.wire_backends()}
-        return [wired[str(it)] for it in self.backends()] if len(self._watches) > 1 else [*wired.values()]
+    def backends_of_routes(self) -> Mapping[str, set[str]]:
+        """Return the keys of each route's backends, by the route's name; nothing for a listener without routes."""
+        return self._layout().routes
+
+    def wire_backends(self) -> dict[str, Message]:
+        """Encode the backends for a listener in a worker, by key and in that order."""
+        wired: dict[str, Message] = {}
+        for watch in self._watches.values():
+            wired |= watch.wire_backends()
+        return {key: wired[key] for key in self._layout().by_key} if len(self._watches) > 1 else wired
 
     def down(self) -> dict[str, str]:
         """Return why backends are down, by `str(backend)`."""
-        return {key: reason for watch in self._watches.values() for key, reason in watch.down().items()}
+        down: dict[str, str] = {}
+        for watch in self._watches.values():
+            down |= watch.down()
+        return down
 
     def has_unchecked(self) -> bool:
         """Return whether the first check or lookup of a backend is under way."""
@@ -84,13 +101,13 @@ class RouteWatches:
         """Describe it if the checks have found every backend down; "" otherwise."""
         if not all(watch.is_dark() for watch in self._watches.values()):
             return ""
-        used = sum(1 for it in self.backends() if it.weight)
+        used = self._layout().used
         return f"none of its {used} backends answers" if used else ""
 
     def find_shortfall(self) -> float:
         """Return the share of the routes whose backends have all failed their checks."""
         failed = {key for watch in self._watches.values() for key in watch.failed()} if self._routes else set[str]()
-        routes = [keys for _, keys in self.backends_of_routes() if keys] if failed else []
+        routes = [keys for keys in self.backends_of_routes().values() if keys] if failed else []
         return sum(keys <= failed for keys in routes) / max(len(routes), 1)
 
     def find_problem(self) -> str:
@@ -101,8 +118,22 @@ class RouteWatches:
         """Return a fault that takes no backend out at once."""
         return next(filter(None, (watch.find_warning() for watch in self._watches.values())), "")
 
-    def backends_of_routes(self) -> Iterator[tuple[str, set[str]]]:
-        """Yield the name of each route, and the keys of its backends; nothing for a listener without routes."""
+    def _layout(self) -> _Layout:
+        made_of = [watch.by_key for watch in self._watches.values()]
+        known = self._known_layout
+        if known is None or [*map(id, made_of)] != [*map(id, known.made_of)]:
+            by_key = {key: it for some in made_of for key, it in some.items()}
+            if len(made_of) > 1:
+                by_key = dict(sorted(by_key.items(), key=lambda item: self._position_of(item[1])))
+            backends = tuple(by_key.values())
+            used = sum(1 for it in backends if it.weight)
+            known = self._known_layout = _Layout(made_of, by_key, backends, used, dict(self._find_routes()))
+        return known
+
+    def _position_of(self, backend: Backend) -> int:
+        return self._order.get(f"{backend.host}:{backend.port}" if backend.host else str(backend), 0)
+
+    def _find_routes(self) -> Iterator[tuple[str, set[str]]]:
         if not self._routes:
             return
         keys: dict[str, list[str]] = {}  # by the backends as they are written

@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, Event, current_time
 from attrs import field, frozen
 
-from kubevip import RequestCounts, Serving
-from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic, read_requests
+from kubevip import Serving
+from kubevip_dataplane._backends.differences import Sums, encode_update
+from kubevip_dataplane._backends.health import HealthTeller, Traffic, add_encoded_requests, add_traffic
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
 from kubevip_dataplane._control.setup import Setup
 
@@ -28,6 +29,11 @@ logger = logging.getLogger("kubevip.dataplane")
 #: How long a worker may take to carry out an order, before it is killed: that ends its connections as well.
 OBEY_SECONDS = 0.5
 
+#: The workers have so much longer for each connection that they have to reset, which takes some 40 µs.
+OBEY_SECONDS_PER_CONNECTION = 0.0002
+
+_UNUSED = Traffic()
+
 
 @frozen(kw_only=True)
 class _Report:
@@ -40,8 +46,8 @@ class _Report:
     accepted: int = 0
     connect_errors: int = 0
     traffic: Mapping[str, Sequence[int]] = field(factory=dict[str, Sequence[int]])
-    requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
-    route_requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
+    requests: Mapping[str, Any] = field(factory=dict[str, Any])  # Any: as `Tally.wire` encodes them
+    route_requests: Mapping[str, Any] = field(factory=dict[str, Any])
     has_ended: bool = False
     """Whether the worker has ended, which the pool has logged."""
 
@@ -63,8 +69,12 @@ class ServedListener:
         self._health = HealthTeller(setup.listener.name, report)
         self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
         self._reports: dict[int, _Report] = {}
-        self._open_in: set[int] = set()
+        self._traffic = Sums(add_traffic)
+        self._requests = Sums(add_encoded_requests)
+        self._route_requests = Sums(add_encoded_requests)
+        self._open_in: dict[int, dict[str, Message]] = {}  # by worker: the backends that it has
         self._is_leaving = False
+        self._waits_for_resets = True
         self._log_level = logging.INFO
         self._logged_as = ""
         self._all_closed = Event()
@@ -90,14 +100,19 @@ class ServedListener:
         if self._is_leaving:
             self._send_close()
 
+    def stop_waiting(self) -> None:
+        """Let `leave` return while the workers still reset the connections."""
+        self._waits_for_resets = False
+        self._timeout.cancel()
+
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
         """Return the message and the socket that open this listener in worker `index`; None: not yet, or no more."""
         if self._is_leaving or not self._setup.is_ready:
             return None
-        self._open_in.add(index)
-        backends = self._setup.watch.wire_backends()
+        self._open_in[index] = self._setup.watch.wire_backends()
+        backends = [*self._open_in[index].values()]
         message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._setup.options}
         return message, self._sockets[index]
 
@@ -109,17 +124,16 @@ class ServedListener:
             case "health":
                 if index not in self._reports:
                     self._pool.predecessors.stop_accepting(self._listener, index)
-                down = {str(key): str(reason) for key, reason in message["down"].items()}
                 self._reports[index] = _Report(
                     connections=int(message["connections"]),
                     waiting=int(message["waiting"]),
-                    down=down,
+                    down=message["down"],
                     problem=str(message["problem"]),
                     accepted=int(message["accepted"]),
                     connect_errors=int(message["connectErrors"]),
                     traffic=message.get("traffic", {}),
-                    requests={key: read_requests(*counts) for key, counts in message.get("requests", {}).items()},
-                    route_requests={key: read_requests(*counts) for key, counts in message.get("routes", {}).items()},
+                    requests=message.get("requests", {}),
+                    route_requests=message.get("routes", {}),
                 )
                 self._report()
             case other:
@@ -149,24 +163,30 @@ class ServedListener:
 
     def send_options(self) -> None:
         """Give the workers the new options, together with the backends."""
-        if self._open_in:
-            self._send({"do": "edit", "options": self._setup.options})
-        else:  # the listener has waited for its files, or has no worker at the moment
+        if not self._open_in:  # the listener has waited for its files, or has no worker at the moment
             self._pool.admit(self)
             self._report()
+            return
+        backends = self._setup.watch.wire_backends()
+        for index in self._open_in:
+            self._open_in[index] = backends
+            self._send(index, {"do": "edit", "options": self._setup.options, "backends": [*backends.values()]})
+        self.send_backends()
 
     def send_backends(self) -> None:
-        """Give the workers the backends, and their states."""
-        self._send({"do": "backends"})
-
-    def _send(self, order: Message) -> None:
-        watch = self._setup.watch
-        backends: Message = {"drain": self._listener.drain_seconds, "backends": watch.wire_backends()}
-        for index in self._open_in:
-            self._pool.workers[index].send({**order, "id": self.name, **backends})
-        if not watch.has_unchecked():  # until then the old workers know more
-            self._pool.predecessors.send_backends(self._listener, backends)
+        """Give the workers the backends that have changed, or whose states have."""
+        backends = self._setup.watch.wire_backends()
+        for index, before in self._open_in.items():
+            self._open_in[index] = backends
+            if (update := encode_update(before, backends)) is not None:
+                self._send(index, {"do": "update", **update})
+        if not self._setup.watch.has_unchecked():  # until then the old workers know more
+            whole = {"drain": self._listener.drain_seconds, "backends": [*backends.values()]}
+            self._pool.predecessors.send_backends(self._listener, whole)
         self._report()
+
+    def _send(self, index: int, order: Message) -> None:
+        self._pool.workers[index].send({**order, "id": self.name, "drain": self._listener.drain_seconds})
 
     # Health
 
@@ -176,7 +196,10 @@ class ServedListener:
             return
         setup, reports = self._setup, self._reports.values()
         backends = setup.watch.backends()
-        down = {key: reason for report in reports for key, reason in report.down.items()} | setup.watch.down()
+        down: dict[str, str] = {}
+        for some in (*(report.down for report in reports), setup.watch.down()):
+            down.update(some)
+        counts_requests = "latencyBounds" in setup.options
         outage = setup.find_outage()
         problems = (report.problem for report in reports if report.problem)
         inherited = self._pool.predecessors.reports(self._listener)
@@ -192,12 +215,13 @@ class ServedListener:
             is_broken=bool(self._pool.failure),
             is_unusable=bool(outage),
             shortfall=setup.watch.find_shortfall(),
-            requests=_sum_up([it.requests for it in reports]) if "latencyBounds" in setup.options else None,
-            routes=dict(setup.watch.backends_of_routes()),
-            route_requests=_sum_up([it.route_requests for it in reports]),
+            requests=self._requests.add_up([it.requests for it in reports]) if counts_requests else None,
+            routes=setup.watch.backends_of_routes(),
+            route_requests=self._route_requests.add_up([it.route_requests for it in reports]),
             accepted=sum(report.accepted for report in reports),
             connect_errors=sum(report.connect_errors for report in reports),
-            traffic=add_traffic(backends, [it.traffic for it in reports] + [it.traffic for it in inherited]),
+            traffic=self._traffic.add_up([it.traffic for it in (*reports, *inherited)]),
+            default_traffic=_UNUSED,
         )
         if health is not None and not any(report.has_ended for report in reports):
             if self._logged_as != (title := f"{self._listener.name} on {self._place}"):
@@ -228,7 +252,7 @@ class ServedListener:
         """Stop listening, end the connections or let them drain; returns when nothing is relayed any more.
 
         It also completes when cancelled. Its time is bounded by the drain, which `set_drain` can cut short, and by
-        `OBEY_SECONDS`, after which a worker that does not obey is killed.
+        the time to obey, after which a worker that has not obeyed is killed. `stop_waiting` ends it sooner.
         """
         stop_listening(self._sockets)
         self._is_leaving = True
@@ -239,12 +263,13 @@ class ServedListener:
             if self._open_in:
                 with self._timeout:
                     await self._all_closed.wait()
-            with CancelScope(shield=True):
-                for index in tuple(self._open_in):
-                    self._pool.workers[index].kill()
-                if self._open_in:
-                    await self._all_closed.wait()
-                await self._pool.predecessors.wait_until_closed(self._listener, OBEY_SECONDS)
+            if self._waits_for_resets:
+                with CancelScope(shield=True):
+                    for index in tuple(self._open_in):
+                        self._pool.workers[index].kill()
+                    if self._open_in:
+                        await self._all_closed.wait()
+                    await self._pool.predecessors.wait_until_closed(self._listener, self._seconds_to_obey)
         finally:
             self._pool.on_failure.pop(self, None)
             self._pool.troubles.forget(self._logged_as)
@@ -256,11 +281,16 @@ class ServedListener:
         return self._listener.drain_seconds if self._drain_seconds is None else self._drain_seconds
 
     @property
+    def _seconds_to_obey(self) -> float:
+        reports = (*self._reports.values(), *self._pool.predecessors.reports(self._listener))
+        return OBEY_SECONDS + OBEY_SECONDS_PER_CONNECTION * sum(it.connections for it in reports)
+
+    @property
     def _place(self) -> str:
         return show_place(self._listener.address, self._listener.port)
 
     def _send_close(self) -> None:
-        self._timeout.deadline = current_time() + self._seconds_to_drain + OBEY_SECONDS
+        self._timeout.deadline = current_time() + self._seconds_to_drain + self._seconds_to_obey
         self._pool.predecessors.close(self._listener, self._seconds_to_drain)
         for index in tuple(self._open_in):
             worker = self._pool.workers[index]
@@ -269,17 +299,9 @@ class ServedListener:
             worker.send({"do": "close", "id": self.name, "drain": self._seconds_to_drain})
 
     def _closed_in(self, index: int) -> None:
-        self._open_in.discard(index)
+        self._open_in.pop(index, None)
         if self._is_leaving and not self._open_in:
             self._all_closed.set()
-
-
-def _sum_up(counted: Sequence[Mapping[str, RequestCounts]]) -> Mapping[str, RequestCounts]:
-    """Return the sums of the workers' request counts, by backend or route."""
-    if len(counted) == 1:
-        return counted[0]
-    keys = {key for one in counted for key in one}
-    return {key: add_requests(one[key] for one in counted if key in one) for key in keys}
 
 
 @asynccontextmanager

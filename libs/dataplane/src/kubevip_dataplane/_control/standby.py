@@ -102,6 +102,12 @@ class StandbyListener:
             self._reported = ListenerHealth()
             self.report_failure()
 
+    def stop_waiting(self) -> None:
+        """Let `close` return while the workers still reset the connections; see `kubevip.abc.SupportsQuickClose`."""
+        for served in (self._served, *self._leaving):
+            if served is not None:
+                served.stop_waiting()
+
     def report_failure(self) -> None:
         """Report, while not listening, why this node would serve badly: workers that keep ending, a broken file."""
         failure, outage = self._pool.failure, self._setup.find_outage()

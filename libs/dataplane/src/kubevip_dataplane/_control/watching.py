@@ -10,6 +10,7 @@ import json
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane._backends.differences import encode_update, find_changed
 from kubevip_dataplane._control.names import BEING_LOOKED_UP, is_literal
 from kubevip_dataplane.options import path_of, wire_check
 
@@ -51,6 +52,11 @@ class BackendWatch:
         self._ill: dict[str, str] = {}
         self._answered: set[str] = set()  # the backends that have answered this question, well or badly
         self._checked: set[str] = set()  # the backends that are to be checked
+        self._by_key = {str(it): it for it in self._resolved.backends}
+        self._used = {key for key, it in self._by_key.items() if it.weight}
+        self._wired: dict[str, Message] = {}  # the encoded backends that are still up to date
+        self._is_wired = False  # whether these are all, in order
+        self._sent: dict[str, Message] = {}  # the backends that the worker checks
         self._is_entered = False
         self.uses_drained = False
         """Whether backends of weight 0 still get some clients, and so are checked, from the next `set_backends` on."""
@@ -94,6 +100,7 @@ class BackendWatch:
         self._check, asked, self._question = wire, self._question, _question_of(wire)
         if asked != self._question:
             self._answered.clear()
+        self._wired = {}
         self._track()
         if self._is_entered:
             self._follow_files()
@@ -102,6 +109,11 @@ class BackendWatch:
     def backends(self) -> Sequence[Backend]:
         """The backends, one for each address; a name whose addresses are unknown stands for itself."""
         return self._resolved.backends
+
+    @property
+    def by_key(self) -> Mapping[str, Backend]:
+        """The same backends by `str(backend)`. It is the same object until the backends are set or resolved again."""
+        return self._by_key
 
     @property
     def written(self) -> Sequence[Backend]:
@@ -138,25 +150,20 @@ class BackendWatch:
 
     def is_dark(self) -> bool:
         """Return whether there is a check, and each backend that may get clients has failed it or has no address."""
-        failed = self.failed()
-        return self._check is not None and all(str(it) in failed for it in self.backends if it.weight)
+        if self._check is None or len(self._ill) + len(self._resolved.unknown) < len(self._used):
+            return False
+        return self._used.issubset(self.failed())
 
     def find_warning(self) -> str:
         """Return a fault that takes no backend out at once: a name that is gone, or a broken file of the check."""
         return self._pool.files.find_problem(self._files()) or self._pool.names.find_problem(self._written)
 
-    def wire_backends(self) -> list[Message]:
-        """Encode the backends for a listener in a worker. One that may get no clients yet has the weight 0."""
-        unchecked, unknown = self.unchecked(), self._resolved.unknown
-        wired = [self._wire(backend) for backend in self.backends]
-        for wire in wired:
-            if wire["weight"] and wire["key"] in unchecked:
-                wire |= {"weight": 0, "isUnchecked": True}
-            elif wire["key"] in unknown:
-                wire["weight"] = 0
-            elif not wire["weight"] and self.uses_drained and wire["key"] not in unchecked:
-                wire["isDrained"] = True
-        return wired
+    def wire_backends(self) -> Mapping[str, Message]:
+        """Encode the backends for a listener in a worker, by key. A result of a check replaces one entry."""
+        if not self._is_wired:
+            self._wired = {key: self._wired.get(key) or self._wire_for_clients(key) for key in self._by_key}
+            self._is_wired = True
+        return self._wired
 
     # Calls from the pool
 
@@ -164,7 +171,8 @@ class BackendWatch:
         """Return the message that starts the checks in worker 0."""
         if index or self._running is None:
             return None
-        return ({"do": "watch", "id": self.name, "backends": self._wire_checked(), "check": self._running},)
+        self._sent = self._wire_checked({})
+        return ({"do": "watch", "id": self.name, "backends": [*self._sent.values()], "check": self._running},)
 
     def handle_message(self, index: int, message: Message) -> None:
         """Handle a message from the worker."""
@@ -194,17 +202,26 @@ class BackendWatch:
     # The checks
 
     def _resolve(self) -> None:
-        self._resolved = self._pool.names.resolve(self._written)
+        before, self._resolved = self._resolved, self._pool.names.resolve(self._written)
+        known, self._by_key = self._by_key, {str(it): it for it in self._resolved.backends}
+        self._used = {key for key, it in self._by_key.items() if it.weight}
+        changed = find_changed(known, self._by_key)
+        changed |= find_changed(before.unknown, self._resolved.unknown)
+        changed |= find_changed(before.aliases, self._resolved.aliases)
+        for key in changed | (self._by_key.keys() - self._used):  # `uses_drained` may have changed, too
+            self._wired.pop(key, None)
         self._track()
         if self._running is not None:
-            message = {"do": "backends", "id": self.name, "drain": 0.0, "backends": self._wire_checked()}
-            self._pool.workers[0].send(message)
+            sent = self._sent
+            self._sent = self._wire_checked({key: wire for key, wire in sent.items() if key not in changed})
+            if (update := encode_update(sent, self._sent)) is not None:
+                self._pool.workers[0].send({"do": "update", "id": self.name, "drain": 0.0, **update})
 
     def _track(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
-        before, unknown = self._checked, self._resolved.unknown
-        used = () if self._check is None else (str(it) for it in self.backends if it.weight or self.uses_drained)
-        self._checked = {key for key in used if key not in unknown}
+        before, self._is_wired = self._checked, False
+        used = () if self._check is None else self._by_key if self.uses_drained else self._used
+        self._checked = {*used} - self._resolved.unknown.keys()
         self._answered &= self._checked
         self._ill = {key: reason for key, reason in self._ill.items() if key in self._checked}
         inherited = self._pool.predecessors.results(self._question)
@@ -217,6 +234,8 @@ class BackendWatch:
                 self._ill[key] = str(found[key])
             else:
                 self._ill.pop(key, None)
+            if key in self._wired:
+                self._wired[key] = self._wire_for_clients(key)
 
     def _files(self) -> list[PemFiles]:
         check: Message = self._check or {}
@@ -247,12 +266,29 @@ class BackendWatch:
             self._pool.forget(self)
             self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
 
-    def _wire_checked(self) -> list[Message]:
-        checked = (self._wire(backend) for backend in self.backends if str(backend) in self._checked)
-        return [wire | {"weight": 1, "isUnchecked": wire["key"] not in self._answered} for wire in checked]
+    def _wire_checked(self, unchanged: Mapping[str, Message]) -> dict[str, Message]:
+        """Encode the backends for the checks, by key. The worker knows the newest results of the `unchanged` itself."""
+        return {
+            key: unchanged.get(key) or self._wire(key) | {"weight": 1, "isUnchecked": key not in self._answered}
+            for key in self._by_key
+            if key in self._checked
+        }
 
-    def _wire(self, backend: Backend) -> Message:
-        key = str(backend)
+    def _wire_for_clients(self, key: str) -> Message:
+        """Encode a backend for a listener. One that may get no clients yet has the weight 0."""
+        wire, unknown = self._wire(key), self._resolved.unknown.get(key)
+        has_result = key in self._answered or key in self._ill
+        is_unchecked = unknown == BEING_LOOKED_UP or (key in self._checked and not has_result)
+        if wire["weight"] and is_unchecked:
+            wire |= {"weight": 0, "isUnchecked": True}
+        elif unknown is not None:
+            wire["weight"] = 0
+        elif not wire["weight"] and self.uses_drained and not is_unchecked:
+            wire["isDrained"] = True
+        return wire
+
+    def _wire(self, key: str) -> Message:
+        backend = self._by_key[key]
         return {
             "key": key,
             "host": backend.address,

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 #: some 80 µs, so checking never takes a tenth of a processor.
 PROBES_PER_SECOND = 1000
 
-#: The least time between two reports of one listener's results, and for each of its backends. Every report makes the
-#: control process send all backends anew, so a thousand first answers must not become a thousand reports.
+#: The least time between two reports of one listener's results, and for each of its backends. After every report the
+#: workers, or the kernel, choose among another set of backends, so a thousand answers must not be a thousand reports.
 REPORT_SECONDS, REPORT_SECONDS_PER_BACKEND = 0.002, 0.0002
 
 #: A late loop catches up on at most this much time at once.

@@ -11,6 +11,7 @@ import os
 import select
 import socket
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
 #: Clients accepted per turn; then the open connections are served. Measured: with 8 a short connection takes a tenth
 #: less time than with 64. Of a long queue an eighth is accepted, so that a burst gets in beside busy clients.
 ACCEPT_FEW, ACCEPT_MOST = 8, 64
+
+#: Connections that a closing listener resets per turn. Resetting thousands takes a large part of a second, and other
+#: listeners are served meanwhile: among them its own successor, when the node gets its lease back.
+RESETS_PER_TURN = 100
 
 #: A client is watched for giving up once its backend has taken this long.
 WATCH_CLIENT_SECONDS = 0.1
@@ -388,7 +393,7 @@ class BalancedListener(Generic[SettingsT]):
     def close(self, drain_seconds: float) -> None:
         """Stop listening at once; reset the connections after `drain_seconds`, and report when all are over."""
         self.retire(drain_seconds)
-        if not self._is_closed:
+        if not self._is_closed and drain_seconds > 0:
             self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._wind_up)
 
     def retire(self, drain_seconds: float) -> None:
@@ -417,7 +422,12 @@ class BalancedListener(Generic[SettingsT]):
         if self._is_closed or self.now < self._close_at:  # another end was set meanwhile
             return
         self._admission.close()
-        over = tuple(self._connections)
+        over = tuple(islice(self._connections, RESETS_PER_TURN))
+        if len(over) < len(self._connections):
+            for connection in over:
+                connection.reset()
+            self._loop.call_soon(self._expire)
+            return
         for connection in over:
             connection.hang_up()
         self._finish()  # the address may go now: the backends are reset from another one

@@ -82,6 +82,7 @@ class Session:
         self._sockets: deque[int] = deque()
         self._listeners: dict[str, _Entry] = {}
         self._unsent = bytearray()
+        self._is_ending = False
         channel.setblocking(False)
         loop.add(channel.fileno(), self, select.EPOLLIN)
 
@@ -117,21 +118,23 @@ class Session:
             case "open":
                 entry = self._listeners[name] = _Entry(self, name)
                 listening = socket.socket(fileno=self._sockets.popleft())
-                entry.listener = self._relay.open_listener(listening, _targets(message), message["options"], entry)
+                entry.listener = self._relay.open_listener(
+                    listening, entry.read_targets(message), message["options"], entry
+                )
             case "watch":
                 entry = self._listeners[name] = _Entry(self, name)
                 entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
-                entry.checker.set_targets(_targets(message))
-            case "backends" | "edit" | "close" if name not in self._listeners:
+                entry.checker.set_targets(entry.read_targets(message))
+            case "backends" | "update" | "edit" | "close" if name not in self._listeners:
                 pass  # it has closed meanwhile
-            case "backends" | "edit":
+            case "backends" | "update" | "edit":
                 known = self._listeners[name]
                 if known.checker is not None:
-                    known.checker.set_targets(_targets(message))
+                    known.checker.set_targets(known.read_targets(message))
                 elif known.listener is not None:
                     if message["do"] == "edit":
                         cast("EditableListener", known.listener).edit(message["options"])
-                    known.listener.set_backends(_targets(message), float(message["drain"]))
+                    known.listener.set_backends(known.read_targets(message), float(message["drain"]))
             case "close":
                 known = self._listeners[name]
                 if known.checker is not None:
@@ -145,16 +148,23 @@ class Session:
                 raise ValueError(f"unknown message {other!r}")
 
     def end(self) -> None:
-        """Reset all connections and stop the loop: the control process is gone."""
+        """Reset all connections, and stop the loop when they are reset: the control process is gone."""
+        self._is_ending = True
+        self._loop.remove(self._channel.fileno())
         for entry in tuple(self._listeners.values()):
             if entry.listener is not None:
                 entry.listener.close(0.0)
-        self._loop.stop()
+        self._stop_when_ended()
+
+    def _stop_when_ended(self) -> None:
+        if self._is_ending and all(entry.listener is None for entry in self._listeners.values()):
+            self._loop.stop()
 
     def forget(self, name: str) -> None:
         """Forget the listener `name`, which is closed, and report that."""
         del self._listeners[name]
         self.send({"do": "closed", "id": name})
+        self._stop_when_ended()
 
     @property
     def is_backed_up(self) -> bool:
@@ -163,12 +173,16 @@ class Session:
 
     def send(self, message: Message) -> None:
         """Send `message`, later if the control process does not read; never blocks."""
+        if self._is_ending:
+            return
         idle = not self._unsent
         self._unsent += encode(message)
         if idle:
             self._flush()
 
     def _flush(self) -> None:
+        if self._is_ending:
+            return
         was_waiting = self.is_backed_up
         try:
             while self._unsent:
@@ -183,14 +197,10 @@ class Session:
             self._loop.modify(self._channel.fileno(), select.EPOLLIN)
 
 
-def _targets(message: Message) -> list[Target]:
-    return [Target.parse(wire) for wire in message["backends"]]
-
-
 class _Entry:
     """One listener of the session; reports to the control process at a bounded rate."""
 
-    __slots__ = ("_is_due", "_last", "_name", "_session", "checker", "listener")
+    __slots__ = ("_is_due", "_last", "_name", "_session", "_targets", "checker", "listener")
 
     def __init__(self, session: Session, name: str) -> None:
         self._session, self._name = session, name
@@ -198,6 +208,20 @@ class _Entry:
         self._last = float("-inf")
         self.listener: RelayListener | None = None
         self.checker: Checker | None = None
+        self._targets: dict[str, Target] = {}
+
+    def read_targets(self, message: Message) -> list[Target]:
+        """Return all backends after a message, which has either all of them or the changed ones."""
+        if "backends" in message:
+            self._targets = {}
+        for wire in message.get("backends") or message.get("changed", ()):
+            target = Target.parse(wire)
+            self._targets[target.key] = target
+        for key in message.get("removed", ()):
+            del self._targets[key]
+        if "order" in message:
+            self._targets = {key: self._targets[key] for key in message["order"]}
+        return [*self._targets.values()]
 
     def changed(self) -> None:
         if not self._is_due:
