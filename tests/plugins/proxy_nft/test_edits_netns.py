@@ -180,3 +180,22 @@ def test_next_version_goes_on_with_table_checks_and_connections(tmp_path, monkey
             return anyio.run(main, at)
 
     assert sandbox.call(body) == [{"a": 4}, {"a": 4}, 0, "b", "a"]
+
+
+@pytest.mark.parametrize(("is_back", "is_open"), [(True, True), (False, False)])
+def test_connections_go_on_when_the_lease_is_back_at_once(is_back: bool, is_open: bool) -> None:
+    async def act(at, proxy):
+        async with proxy.stand_by(listener("tcp", 4, at.backend("a")), ignore) as standby:
+            standby.listen(make_tenure())
+            standby.relay()
+            with at.connect("tcp", 4) as kept:
+                first = say(kept)
+                if is_back:
+                    standby.stop_waiting()
+                await standby.close()
+                standby.listen(make_tenure(term=2))
+                standby.relay()
+                await anyio.sleep(0.5)  # for a close that still works in the background
+                return say(kept) == first, ask(at, "tcp", 4) == first
+
+    assert play(act) == [is_open, True]

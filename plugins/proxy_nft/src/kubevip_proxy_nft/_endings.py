@@ -112,16 +112,20 @@ class Endings:
         """Let a running `end_all` wait for `seconds` from now on."""
         self._drains_until = current_time() + seconds
 
-    async def end_all(self, drain_seconds: float) -> None:
-        """End all connections, after they had `drain_seconds` to end by themselves."""
+    async def end_all(self, drain_seconds: float, *, is_called_off: Callable[[], bool] = lambda: False) -> None:
+        """End all connections, after they had `drain_seconds` to end by themselves.
+
+        :param is_called_off: whether the listener listens again by now, so that the list may have new connections.
+        """
         self.set_drain(drain_seconds)
         mine = await self._connections() if self.had else []
         while any(not one.is_over for one in mine) and current_time() < self._drains_until:
             await sleep(min(POLL_SECONDS, self._drains_until - current_time()))
             began = {one.tuple_ for one in mine}  # a successor may have others
             mine = [one for one in await self._connections() if one.tuple_ in began]
-        await self._closer.end(mine)
-        self.had, self._ends_at = {}, {}
+        if not is_called_off():
+            self.had, self._ends_at = {}, {}
+            await self._closer.end(mine)
 
     async def _end_those_to(self, over: Collection[End]) -> None:
         spared = {end: self.had[end] for end in over if end in self._spared}

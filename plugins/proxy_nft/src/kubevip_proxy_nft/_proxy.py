@@ -151,6 +151,7 @@ class NftProxy:
             await served.settle()
             async with create_task_group() as tg:
                 if isinstance(served, TranslatingListener):
+                    served.tasks = tg
                     tg.start_soon(served.endings.run)
                 try:
                     yield served

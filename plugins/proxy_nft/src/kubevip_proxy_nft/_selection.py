@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip_proxy_nft._rules.balanced import Target
@@ -16,6 +16,16 @@ if TYPE_CHECKING:
 
 #: Reads an address that is asked for again and again: of 10,000 backends that is most of the work.
 read_address = lru_cache(maxsize=20_000)(ip_address)
+
+
+@lru_cache(maxsize=20_000)
+def _make_target(host: str, port: int, weight: int) -> Target:
+    return Target(address=read_address(host), port=port, weight=weight)
+
+
+@lru_cache(maxsize=20_000)
+def _is_loopback(host: str) -> bool:
+    return read_address(host).is_loopback
 
 
 def without_other_versions(backends: Sequence[Backend], versions: Collection[int]) -> Sequence[Backend]:
@@ -38,17 +48,17 @@ def select(
     :param versions: those of IP in which clients come; the kernel translates none into the other.
     """
     reasons = dict(down)
-    up: list[tuple[Backend, IPv4Address | IPv6Address]] = []
+    up: list[tuple[Backend, Target]] = []
     for backend in backends:
         host = address_of(backend)
         if not backend.weight or str(backend) in reasons or host is None:
             continue
-        address = read_address(host)
-        if address.version not in versions:
+        target = _make_target(host, backend.port, backend.weight)
+        if target.address.version not in versions:
             reasons[str(backend)] = f"clients come over IPv{min(versions)}: the kernel leads them to such backends only"
-        elif address.is_loopback:
+        elif _is_loopback(host):
             reasons[str(backend)] = "the kernel leads nobody to a loopback address: name one of this machine's others"
         else:
-            up.append((backend, address))
+            up.append((backend, target))
     used = [it for it in up if not it[0].is_backup] or up
-    return tuple(Target(address=ip, port=it.port, weight=it.weight) for it, ip in used), reasons
+    return tuple(target for _, target in used), reasons

@@ -70,6 +70,11 @@ class KernelListener(ABC):
         self._is_listening = self._is_leaving = False
         self._backends: Sequence[Backend] = ()
         self._down: dict[str, str] = {}
+        # These follow from the backends, or from the counters. The result of a check changes none of them.
+        self._made_of: Mapping[str, Backend] | None = None
+        self._known: dict[End, Backend] = {}  # the backends whose addresses are known
+        self._used: set[str] = set()
+        self._traffic: dict[str, Traffic] | None = None
 
     # Calls from the core
 
@@ -143,11 +148,16 @@ class KernelListener(ABC):
 
     def report_health(self) -> None:
         """Report the listener's health to the core, if it has changed."""
+        self._traffic = None
+        self._tell_health()
+
+    def _tell_health(self) -> None:
         if self._is_leaving:
             return
+        if self._traffic is None:
+            self._traffic = {str(backend): self._traffic_of(end) for end, backend in self._known.items()}
         problem, is_unusable = self._find_problem()
-        used = {str(it) for it in self._backends if it.weight}
-        is_dark = self._listener.health_check is not None and bool(used) and used <= self._down.keys()
+        is_dark = self._listener.health_check is not None and bool(self._used) and self._used <= self._down.keys()
         self._health.tell(
             self._backends,
             self._down,
@@ -155,7 +165,7 @@ class KernelListener(ABC):
             accepted=self._tally.accepted,
             problem=problem,
             is_unusable=is_dark or is_unusable,
-            traffic={str(backend): self._traffic_of(end) for end, backend in self._known().items()},
+            traffic=self._traffic,
             warning=self._find_warning(),
         )
 
@@ -189,12 +199,20 @@ class KernelListener(ABC):
         """Give the kernel the backends for new connections, and report the health to the core."""
         if self._is_leaving:
             return
-        self._backends = without_other_versions(self._watch.backends, self._balanced.versions)
+        if self._made_of is not self._watch.by_key:
+            self._read_backends()
         targets, is_waiting = self._choose_targets()
         self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
         if not (is_waiting and self._table.has_inherited(self.key)):  # else the previous version's backends go on
             self._apply(targets)
-        self.report_health()
+        self._tell_health()
+
+    def _read_backends(self) -> None:
+        address_of = self._watch.address
+        self._made_of, self._traffic = self._watch.by_key, None
+        self._backends = without_other_versions(self._watch.backends, self._balanced.versions)
+        self._used = {str(it) for it in self._backends if it.weight}
+        self._known = {(read_address(host), it.port): it for it in self._backends if (host := address_of(it))}
 
     def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
         """Return the backends for new connections, and whether these only bridge the time until a check answers."""
@@ -202,21 +220,16 @@ class KernelListener(ABC):
         unchecked = watch.unchecked()
         if self._listener.health_check is None:  # nobody has asked for the default check, so no client waits for it
             unchecked = {str(it) for it in self._backends if watch.address(it) is None} & {*unchecked}
-        checked = [it for it in self._backends if str(it) not in unchecked]
+        checked = [it for it in self._backends if str(it) not in unchecked] if unchecked else self._backends
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
         down = self._find_unusable() | down
         targets, self._down = select(checked, down, watch.address, self._balanced.versions)
         has_main = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
-        awaited = [it for it in self._backends if it.weight and str(it) in unchecked]
+        awaited = (it for it in self._backends if it.weight and str(it) in unchecked)
         if has_main or not any(not (it.is_backup and targets) for it in awaited):
             return targets, False
-        out = {end for end, it in self._known().items() if str(it) in self._down or not it.weight}
+        out = {end for end, it in self._known.items() if str(it) in self._down or not it.weight}
         return tuple(it for it in self._balanced.targets if (it.address, it.port) not in out), True
-
-    def _known(self) -> dict[End, Backend]:
-        """Return the backends whose addresses are known."""
-        address_of = self._watch.address
-        return {(read_address(host), it.port): it for it in self._backends if (host := address_of(it)) is not None}
 
     @property
     def _closes_when_down(self) -> bool:

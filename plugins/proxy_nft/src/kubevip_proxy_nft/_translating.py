@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, move_on_after
+from anyio import CancelScope, Event, move_on_after
 from attrs import evolve
 
 from kubevip.errors import ProxyError
@@ -21,6 +21,8 @@ from kubevip_proxy_nft._turns import ORDERS
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from anyio.abc import TaskGroup
+
     from kubevip import Listener, ListenerHealth
     from kubevip_dataplane.pool import Traffic, WorkerPool
     from kubevip_proxy_nft._endings import Described
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._kernel.settings import Settings
     from kubevip_proxy_nft._kernel.table import Table
     from kubevip_proxy_nft._rules.connections import End
+    from kubevip_proxy_nft._rules.table import Elements
 
 log = logging.getLogger("kubevip.nft")
 
@@ -55,6 +58,9 @@ class TranslatingListener(KernelListener):
         super().__init__(table, pool, listener, report, is_bound=is_bound)
         self._translations, self._settings, self._versions = table, settings, set[int]()
         self.endings = Endings(closer, place_of(listener), table.settle, before)
+        self.tasks: TaskGroup | None = None
+        """The proxy's task group for this listener, until the listener is left."""
+        self._closed = Event()  # of the last tenure: `close` need not wait any longer
         refuse_own_server(listener)
 
     def set_drain(self, seconds: float) -> None:
@@ -76,11 +82,23 @@ class TranslatingListener(KernelListener):
         if self._balanced.address is not None:
             self._translations.stop_serving(self._balanced.address, self)
         with CancelScope(shield=True):  # bounded by the drain
-            if self._is_leaving:
+            if self._is_leaving or self.tasks is None:
                 with move_on_after(SETTLE_SECONDS):
                     await self._table.settle()
-            await self.endings.end_all(self._drain_seconds)
+                await self.endings.end_all(self._drain_seconds)
+            else:
+                self.tasks.start_soon(self._end_connections, self._closed)
+                await self._closed.wait()
         log.info("closed listener=%r on=%s", self._listener.name, self._on)
+
+    def stop_waiting(self) -> None:
+        """Let `close` return at once; see `kubevip.abc.SupportsQuickClose`. Connections that are still open go on."""
+        self._closed.set()
+
+    async def _end_connections(self, closed: Event) -> None:
+        with CancelScope(shield=True):  # bounded by the drain
+            await self.endings.end_all(self._drain_seconds, is_called_off=closed.is_set)
+        closed.set()
 
     async def leave(self) -> None:
         """End the checks, remove the rules, and close."""
@@ -100,6 +118,7 @@ class TranslatingListener(KernelListener):
 
     def _begin(self) -> None:
         refuse_own_server(self._listener)
+        self._closed = Event()
         if self._balanced.address is not None:
             try:
                 self._translations.serve(self._balanced.address, self)
@@ -112,16 +131,20 @@ class TranslatingListener(KernelListener):
         if self._versions - before:
             self.note_gap()
         self._plan_endings(targets)
-        former = frozenset(Target(address=address, port=port) for address, port in self.endings.had)
-        self._table.put(
-            self.key, self, elements_of(evolve(self._balanced, former=former), ORDERS[self._balanced.draws])
-        )
+        balanced, had = self._balanced, tuple(self.endings.had)
+
+        def make_elements() -> dict[str, Elements]:
+            former = frozenset(Target(address=address, port=port) for address, port in had)
+            return elements_of(evolve(balanced, former=former), ORDERS[balanced.draws])
+
+        self._table.put(self.key, self, make_elements)
 
     def _plan_endings(self, targets: Sequence[Target]) -> None:
-        known, is_udp = self._known(), self._listener.protocol == "udp"
+        known, is_udp = self._known, self._listener.protocol == "udp"
         backends = self.endings.had | known if self._is_listening else {}  # on standby others may lead connections
+        ends = ((it.address, it.port) for it in targets if backends)
         self.endings.plan(
-            {end: backends[end] for it in targets if (end := (it.address, it.port)) in backends},
+            {end: backend for end in ends if (backend := backends.get(end)) is not None},
             known,
             {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else (),
             lambda backend: not is_udp and self._watch.is_still_named(backend),

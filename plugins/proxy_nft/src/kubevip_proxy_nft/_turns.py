@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+from array import array
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 
-from kubevip_dataplane.pool import Rendezvous, RoundRobin
+from kubevip_dataplane.pool import Rendezvous
 from kubevip_proxy_nft._rules.balanced import Target
 
 #: So many turns are shared out at most, unless there are more backends: weights are exact up to this sum.
@@ -34,9 +37,10 @@ def order_at_random(targets: Sequence[Target]) -> list[int]:
 
 def order_in_turns(targets: Sequence[Target]) -> list[int]:
     """Return the backend of each turn; the turns of a heavy backend are spread."""
-    shares = share_out([target.weight for target in targets])
-    turns = RoundRobin([shares.count(index) for index in range(len(targets))])
-    return [chosen for _ in shares if (chosen := turns.choose(range(len(targets)))) is not None]
+    shares = Counter(share_out([target.weight for target in targets]))
+    # Each backend spreads its turns evenly over one round, which lasts from 0 to 1.
+    times = sorted(((turn + 0.5) / count, index) for index, count in shares.items() for turn in range(count))
+    return [index for _, index in times]
 
 
 def order_by_client(targets: Sequence[Target]) -> list[int]:
@@ -44,8 +48,15 @@ def order_by_client(targets: Sequence[Target]) -> list[int]:
 
     The number of turns is fixed, so only the clients of a backend that comes or goes get another one.
     """
-    own = Rendezvous([f"{target.address} {target.port}" for target in targets], [target.weight for target in targets])
-    return [chosen for turn in range(MOST_TURNS) if (chosen := own.choose(range(len(targets)), str(turn))) is not None]
+    by_turn = zip(*map(_scores_of, targets), strict=True)
+    return [scores.index(max(scores)) for scores in by_turn]
+
+
+@lru_cache(maxsize=4096)  # 2 KiB each
+def _scores_of(target: Target) -> Sequence[float]:
+    """Return a backend's score for each turn. They are kept, because hashing for 1,000 backends takes 0.2 s."""
+    key = f"{target.address} {target.port}"
+    return array("d", [Rendezvous.score(key, target.weight, str(turn)) for turn in range(MOST_TURNS)])
 
 
 #: The order for each value of `Balanced.draws`.

@@ -137,7 +137,7 @@ class DirectListener(KernelListener):
         return chosen
 
     def _find_unusable(self) -> dict[str, str]:
-        known = {end: it for end, it in self._known().items() if end[0].version == self._address.version}
+        known = {end: it for end, it in self._known.items() if end[0].version == self._address.version}
         probes = {str(it): (self._address.packed, port, address.packed) for (address, port), it in known.items()}
         self._shared.probes.follow(self._update, probes.values())
         is_tcp, port = self._listener.protocol == "tcp", self._listener.port
@@ -147,7 +147,7 @@ class DirectListener(KernelListener):
         return {key: verdict.reason for key, verdict in verdicts.items()} | others
 
     def _apply(self, targets: Sequence[Target]) -> None:
-        now, known, before = current_time(), self._known(), self._kept
+        now, known, before = current_time(), self._known, self._kept
         closed = self._dead | self._down.keys() if self._closes_when_down else self._dead
         usable = {end: it for end, it in known.items() if end[0].version == self._address.version}
         self._kept = {end: it for end, it in usable.items() if str(it) not in closed and end[1] == self._listener.port}

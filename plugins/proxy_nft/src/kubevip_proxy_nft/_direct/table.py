@@ -53,7 +53,7 @@ class DirectTable(KeptTable):
         if self._pool_of.get(owner) != pool:
             self.leave_pool(owner)
             if pool not in self._pools:
-                self.put(b"p" + pool, self, rules.elements_of_pool(pool, targets, order_by_client(targets)))
+                self.put(b"p" + pool, self, lambda: rules.elements_of_pool(pool, targets, order_by_client(targets)))
             self._pools.setdefault(pool, (targets, set()))[1].add(owner)
             self._pool_of[owner] = pool
         return pool

@@ -22,7 +22,7 @@ from kubevip_proxy_nft._kernel import will
 from kubevip_proxy_nft._rules import table as rules
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from kubevip_netfilter.nftables import Change
     from kubevip_netfilter.nftables_sets import Sizes
@@ -62,7 +62,7 @@ class KeptTable(ABC):
         self._checked_in, self._pause = 0, CHECK_SECONDS  # the generation of the last check
         self._chains: set[str] = set()
         self._present: dict[Place, Wanted] = {}
-        self._wanted: dict[Place, tuple[object, Wanted]] = {}
+        self._wanted: dict[Place, tuple[object, Wanted | Callable[[], Wanted]]] = {}
         self._due: dict[Place, None] = {}
         self._wake = Event()
         self._asked, self._done = 0, Latest(0)
@@ -81,8 +81,12 @@ class KeptTable(ABC):
         """How many listeners there are."""
         return sum(not _is_shared(place) for place in self._wanted)
 
-    def put(self, place: Place, owner: object, elements: Wanted) -> None:
-        """Queue `elements` for the listener at `place`; they replace the previous owner's."""
+    def put(self, place: Place, owner: object, elements: Wanted | Callable[[], Wanted]) -> None:
+        """Queue `elements` for the listener at `place`; they replace the previous owner's.
+
+        A function is called in the thread that makes the transaction, and only if no later call has replaced it. So
+        the elements of a thousand backends cost the event loop nothing.
+        """
         self._wanted[place] = owner, elements
         self._change(place)
 
@@ -239,7 +243,8 @@ class KeptTable(ABC):
         with self._netlink, suppress(OSError):
             will.remove(self._netlink, self.name, self._family)
 
-    def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
+    def _carry_out(self, queued: Mapping[Place, Wanted | Callable[[], Wanted]]) -> None:
+        due = {place: elements() if callable(elements) else elements for place, elements in queued.items()}
         if not self._is_installed:
             self._present, self._chains = {}, set()
         # Last goes first: shared elements come before their listeners, and go after them.

@@ -219,12 +219,12 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             found[f"masquerade{version}_{place}"] = dict.fromkeys(keys)
         else:  # it would drop a packet that comes from its own address
             found[f"hairpins{version}_{place}"] = dict.fromkeys(key + target.address.packed * 2 for target in targets)
-    for target in {*balanced.targets, *balanced.former}:
-        counted = {key + end_of(target.address, target.port): None}
+    counters: dict[str, dict[bytes, None]] = {}
+    for target in (*balanced.targets, *balanced.former):
+        counted = key + end_of(target.address, target.port)
         for title in ("connections", "bytes"):
-            name = f"{title}{target.address.version}_{place}"
-            found[name] = {**found.get(name, {}), **counted}
-    return found
+            counters.setdefault(f"{title}{target.address.version}_{place}", {})[counted] = None
+    return {**found, **counters}
 
 
 def sources_of(balanced: Balanced, version: int) -> Elements:

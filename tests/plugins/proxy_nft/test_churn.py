@@ -1,0 +1,76 @@
+"""With 1,000 backends in the kernel, the result of a check costs the event loop little."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from ipaddress import ip_address
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kubevip import Backend, BackendCheck, Latest, Listener
+from kubevip_dataplane.pool import Rendezvous, WorkerPool
+from kubevip_proxy_nft._config import NftOptions
+from kubevip_proxy_nft._rules.balanced import Target
+from kubevip_proxy_nft._translating import TranslatingListener
+from kubevip_proxy_nft._turns import MOST_TURNS, order_by_client, order_in_turns, share_out
+
+BACKENDS = tuple(Backend(address=f"10.9.{it // 250}.{it % 250 + 1}", port=80) for it in range(1000))
+WEIGHTS = st.lists(st.integers(1, 9), max_size=6)
+
+
+def targets_of(weights: list[int]) -> list[Target]:
+    return [Target(address=ip_address(f"10.0.0.{it}"), port=80, weight=weight) for it, weight in enumerate(weights)]
+
+
+@given(WEIGHTS)
+def test_clients_get_the_backends_that_other_releases_give(weights: list[int]) -> None:
+    own = Rendezvous([f"10.0.0.{it} 80" for it in range(len(weights))], weights)
+    expected = [own.choose(range(len(weights)), str(turn)) for turn in range(MOST_TURNS)] if weights else []
+    assert order_by_client(targets_of(weights)) == expected
+
+
+@given(WEIGHTS)
+def test_each_backend_has_its_share_of_the_turns(weights: list[int]) -> None:
+    assert Counter(order_in_turns(targets_of(weights))) == Counter(share_out(weights))
+
+
+def test_turns_of_a_heavy_backend_are_spread() -> None:
+    assert order_in_turns(targets_of([4, 2, 1])) == [0, 1, 0, 2, 0, 1, 0]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("options", [{}, {"balance": "roundRobin"}, {"client_affinity": True}], ids=str)
+async def test_check_result_takes_few_calls_per_backend(options) -> None:
+    queued, calls = [], Counter()
+    table = SimpleNamespace(
+        problem=Latest(""),
+        has_flowtable=False,
+        settle=None,
+        has_inherited=lambda key: False,
+        put=lambda place, owner, elements: queued.append(elements),
+    )
+    listener = Listener(
+        name="web",
+        protocol="tcp",
+        address=ip_address("10.1.1.1"),
+        port=80,
+        backends=BACKENDS,
+        options=NftOptions(**options),
+        health_check=BackendCheck(type="tcp"),
+    )
+    settings, pool = SimpleNamespace(problem=lambda balanced: ""), WorkerPool((), 1, Random(1))
+    served = TranslatingListener(table, None, pool, listener, settings, lambda health: None, (), is_bound=True)
+    served.enter()
+    served._watch.handle_message(0, {"do": "checked", "found": {str(it): "" for it in BACKENDS}, "problem": ""})
+    sys.setprofile(lambda frame, event, argument: calls.update((event,)))
+    try:
+        served._watch.handle_message(0, {"do": "checked", "found": {str(BACKENDS[7]): "refused"}, "problem": ""})
+    finally:
+        sys.setprofile(None)
+    assert calls["call"] < 10 * len(BACKENDS)
+    assert len(queued[-1]()["connections4_at"]) == 999
