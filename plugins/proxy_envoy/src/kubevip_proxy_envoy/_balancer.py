@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
 
 #: For backends without a `healthCheck`: one that accepts no connection is left out, as in `proxy: http`.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
+
+
+#: Each change of the backends asks for all their addresses, and reading one takes microseconds.
+_read_address = lru_cache(maxsize=20_000)(ip_address)
 
 
 class Balancer:
@@ -49,6 +54,7 @@ class Balancer:
         self._former: dict[End, Backend] = {}  # no longer in the answer for a name; their connections go on
         self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
         self._tallies = {"": Tally(RequestCounts.BOUNDS_SECONDS)}  # "": Envoy itself, and backends that are gone
+        self._requests: dict[str, RequestCounts] = {}  # the readings of the tallies that have not changed since
         self._changed = changed
         self._health = HealthTeller(listener.name, report)
         self.front: Serving | None = None
@@ -134,6 +140,8 @@ class Balancer:
                 self._ends_at[end] = current_time() + self._listener.drain_seconds
             if (tally := self._tallies.pop(str(backend), None)) is not None:
                 self._tallies[""].absorb(tally)
+                self._requests.pop("", None)
+                self._requests.pop(str(backend), None)
         for backend in backends:
             self._tallies.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
 
@@ -182,17 +190,24 @@ class Balancer:
 
     def count_responses(self, backend: str, status: int, seconds: float, times: int) -> None:
         """Count responses of `backend`, or of Envoy itself (""); the next report has them."""
-        self._tallies.get(backend, self._tallies[""]).count_many(status, seconds, times)
+        key = backend if backend in self._tallies else ""
+        self._tallies[key].count_many(status, seconds, times)
+        self._requests.pop(key, None)
 
     def _report_health(self) -> None:
         front = self._front
         is_own = front.is_broken or any(one.is_up for one in front.backends)  # else the problem is Envoy's
         reason = "it accepts no connection" if self._check is DEFAULT_CHECK else "it failed its health check"
         down, files = dict.fromkeys(self._down, reason) | self._watch.down(), files_of(self._options, self._check)
-        used, unusable = {str(it) for it in self._watch.backends if it.weight}, self._pool.files.find_unusable(files)
+        used, unusable = (
+            {key for key, it in self._watch.by_key.items() if it.weight},
+            self._pool.files.find_unusable(files),
+        )
         is_dark = (
             self._check is not DEFAULT_CHECK and bool(used) and used <= down.keys() and not self._watch.unchecked()
         )
+        for key in self._tallies.keys() - self._requests.keys():
+            self._requests[key] = read_requests(*self._tallies[key].wire())
         self._health.tell(
             self._watch.backends,
             down,
@@ -202,9 +217,9 @@ class Balancer:
             problem=unusable or self._problem or (front.problem if is_own else ""),
             warning="" if unusable else self._pool.files.find_problem(files) or self._watch.find_warning(),
             is_broken=front.is_broken,
-            requests={key: read_requests(*tally.wire()) for key, tally in self._tallies.items()},
+            requests=self._requests,
         )
 
 
 def _end_of(backend: Backend) -> End:
-    return ip_address(backend.address), backend.port
+    return _read_address(backend.address), backend.port

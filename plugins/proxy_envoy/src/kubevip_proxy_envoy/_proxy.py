@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Serving, Standby, Tenure
-    from kubevip.abc import SupportsEdits
+    from kubevip.abc import SupportsEdits, SupportsQuickClose
     from kubevip_dataplane.pool import Message, WorkerPool
     from kubevip_proxy_envoy._engine import Engine
 
@@ -32,6 +32,9 @@ READY_SECONDS = 15.0
 
 class EnvoyProxy:
     """A `kubevip.abc.Proxy` for HTTP/1.1, HTTP/2 and gRPC."""
+
+    max_start_seconds = READY_SECONDS
+    """See `kubevip.abc.SupportsSlowStart`."""
 
     def __init__(self, pool: WorkerPool, engine: Engine) -> None:
         self._pool, self._engine = pool, engine
@@ -127,6 +130,10 @@ class _Standby(_Serving):
     async def close(self) -> None:
         """Stop listening, reset the connections or let them drain."""
         await self._standby.close()
+
+    def stop_waiting(self) -> None:
+        """Let `close` return while the workers still reset the connections; see `kubevip.abc.SupportsQuickClose`."""
+        cast("SupportsQuickClose", self._standby).stop_waiting()
 
 
 def _wire_options(options: EnvoyOptions, workers: int) -> Message:
