@@ -14,7 +14,8 @@ from kubevip._contract.snapshot import VipStatus
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.pools import ingress_addresses
 from kubevip_k8s.testing import Fail, FakeCluster
-from kubevip_source_k8s._config import EndpointsFrom, PrefixLengths, Share
+from kubevip_source_k8s._cluster import firewall_agents
+from kubevip_source_k8s._config import Balance, EndpointsFrom, PrefixLengths, Share
 from kubevip_source_k8s._objects.service import Rules, request_of
 from kubevip_source_k8s._objects.status import apply_patch
 
@@ -132,6 +133,21 @@ async def test_port_filter_gets_the_ports_of_all_sharers():
         source.hold(A, B)
         await sleep(5)
         assert section(source, "port-filter")["open"] == {A: ["tcp/80", "tcp/81", "udp/68"]}
+
+
+async def test_port_filter_looks_at_no_service_for_new_endpoints(monkeypatch):
+    cluster = cluster_with(service())
+    async with following(cluster, only_service_ports=True, balance=Balance.KUBEVIP) as source:
+        await source.until_addresses(A)
+        source.hold(A)
+        await sleep(5)
+        published, looks, open_ports = source.now, [], firewall_agents.open_ports
+        monkeypatch.setattr(firewall_agents, "open_ports", lambda it: looks.append(it) or open_ports(it))
+        cluster.put(ENDPOINT_SLICES, endpoint_slice("web", "10.0.0.1"))
+        await source.until(lambda: source.now is not published)
+        assert not looks
+        cluster.put(SERVICES, service(ports=port(81)))
+        await source.until(lambda: section(source, "port-filter")["open"] == {A: ["tcp/81", "udp/68"]})
 
 
 @pytest.mark.parametrize(

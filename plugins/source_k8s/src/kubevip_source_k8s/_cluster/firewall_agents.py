@@ -46,9 +46,11 @@ class FirewallAgents:
         self._usable: dict[str, IPAddress] = {}  # the virtual IPs that are held here, or could be
         self._filtered: set[IPAddress] = set()
         self._cluster: list[str] | None = None  # until the Nodes are listed
+        self._port_filter: tuple[object, Mapping[str, object]] | None = None  # what it was made of, and its section
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
-        """Note whether a Service asks for egress."""
+        """Note a changed Service, and whether it asks for egress."""
+        self._port_filter = None
         if request is None or request.egress is None:
             self._egress.pop(key, None)
         else:
@@ -84,6 +86,8 @@ class FirewallAgents:
                 self._usable[name] = vip.address
             is_moved |= self._held.get(name) != held
             is_refiltered |= self._usable.get(name) != usable
+        if is_moved or is_refiltered:
+            self._port_filter = None
         return (is_moved and bool(self._egress)) or (is_refiltered and self._config.only_service_ports)
 
     def complete(self, translation: Translation) -> Desired:
@@ -97,16 +101,23 @@ class FirewallAgents:
                 rules += egress_rules(egress, held, self._translator.local_endpoints(key))
             desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
         if self._config.only_service_ports:
-            requests = [(self._translator.request(key), addresses) for key, addresses in granted.items()]
-            self._filtered = self._find_filtered(request for request, _ in requests)
-            ports = open_ports((it, [each for each in own if each in self._filtered]) for it, own in requests)
-            section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
-            if self._config.only_allocated:  # else a Service of another program may have ports at the same address
-                # A request lists only the first ports, and kube-proxy translates the others.
-                long = (addresses for request, addresses in requests if len(request.ports) >= MOST_PORTS)
-                section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
-            desired = with_agent(desired, "port-filter", section)
+            # Most changes of a cluster are those of endpoints, which need no look at the ports of all Services.
+            made_of = granted, self._translator.held_elsewhere, self._translator.only_devices()
+            if self._port_filter is None or self._port_filter[0] != made_of:
+                self._port_filter = made_of, self._make_port_filter(translation)
+            desired = with_agent(desired, "port-filter", self._port_filter[1])
         return desired
+
+    def _make_port_filter(self, translation: Translation) -> Mapping[str, object]:
+        requests = [(self._translator.request(key), addresses) for key, addresses in translation.granted.items()]
+        self._filtered = self._find_filtered(request for request, _ in requests)
+        ports = open_ports((it, [each for each in own if each in self._filtered]) for it, own in requests)
+        section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
+        if self._config.only_allocated:  # else a Service of another program may have ports at the same address
+            # A request lists only the first ports, and kube-proxy translates the others.
+            long = (addresses for request, addresses in requests if len(request.ports) >= MOST_PORTS)
+            section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
+        return section
 
     def _find_filtered(self, requests: Iterable[AddressRequest]) -> set[IPAddress]:
         """Return the addresses that are held here, and those that could be and that a holder has put into a status.

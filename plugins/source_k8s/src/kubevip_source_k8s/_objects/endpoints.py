@@ -7,6 +7,7 @@ port of the protocol is taken, else the one of the same number.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import ip_address
 from sys import intern
 from typing import TYPE_CHECKING
@@ -111,15 +112,20 @@ def _ordered(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
     for endpoint in endpoints:
         known = found.get(endpoint.address)
         found[endpoint.address] = endpoint if known is None else _joined(known, endpoint)
-    kept: list[tuple[tuple[int, int], Endpoint]] = []
-    for address, endpoint in found.items():
-        try:
-            parsed = ip_address(address)
-        except ValueError:  # a slice of addressType FQDN, or nonsense
-            continue
-        if not (parsed.is_unspecified or parsed.is_multicast or parsed.is_loopback or parsed.is_link_local):
-            kept.append(((parsed.version, int(parsed)), endpoint))
+    kept = [(rank, endpoint) for address, endpoint in found.items() if (rank := _rank_of(address)) is not None]
     return tuple(endpoint for _, endpoint in sorted(kept, key=lambda pair: pair[0]))
+
+
+@lru_cache(maxsize=4096)  # a change of one slice sorts the endpoints of all slices of its Service
+def _rank_of(address: str) -> tuple[int, int] | None:
+    """Return the sort key of an address; None if no backend can have it."""
+    try:
+        parsed = ip_address(address)
+    except ValueError:  # a slice of addressType FQDN, or nonsense
+        return None
+    if parsed.is_unspecified or parsed.is_multicast or parsed.is_loopback or parsed.is_link_local:
+        return None
+    return parsed.version, int(parsed)
 
 
 def active(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
