@@ -48,6 +48,7 @@ def test_one_answer_is_enough_for_all_probes() -> None:
 
 
 @pytest.mark.anyio
+@pytest.mark.process
 @pytest.mark.parametrize(("state", "waited"), [("R", None), ("S", 2.0), ("T", 2.0)])
 async def test_wait_that_still_lasts_is_not_taken_for_a_hang(monkeypatch, state: str, waited: float | None) -> None:
     """The kernel's numbers stand still for a process in the run queue, as for one that is stopped."""

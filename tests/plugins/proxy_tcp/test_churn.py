@@ -41,6 +41,7 @@ def report_traffic(served, transferred: int) -> None:
 
 
 @pytest.mark.anyio
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("change", "rows"),
     [
@@ -99,6 +100,7 @@ def test_closing_listener_resets_some_connections_per_turn() -> None:
 
 
 @pytest.mark.anyio
+@pytest.mark.process
 async def test_standby_listens_again_before_the_resets_are_done(monkeypatch) -> None:
     """The worker is stopped, as if it were busy with thousands of resets."""
     monkeypatch.setattr(serving, "OBEY_SECONDS", 600.0)
