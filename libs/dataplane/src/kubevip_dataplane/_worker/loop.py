@@ -82,6 +82,10 @@ class Loop:
         """Call `callback` after the events in hand."""
         self._soon.append(callback)
 
+    def call_first(self, callback: Callable[[], None]) -> None:
+        """Call `callback` after the events in hand, before the callbacks of `call_soon`."""
+        self._soon.appendleft(callback)
+
     def call_at(self, when: float, callback: Callable[[], None]) -> None:
         """Call `callback` at the time `when`.
 

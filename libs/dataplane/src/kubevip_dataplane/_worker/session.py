@@ -91,7 +91,7 @@ class Session:
         if events & select.EPOLLOUT:
             self._loop.call_soon(self._flush)
         if events & ~select.EPOLLOUT:
-            self._loop.call_soon(self._read)
+            self._loop.call_first(self._read)  # a listener that is to close must not accept its successor's clients
 
     def _read(self) -> None:
         """Carry out all received orders, so that a new listener has its newest backends before its first client."""
