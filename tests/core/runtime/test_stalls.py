@@ -130,6 +130,22 @@ async def test_slow_announcer_gets_the_time_that_it_declares(tmp_path) -> None:
     assert seen == {100}
 
 
+async def test_addresses_that_come_up_in_turn_have_not_stalled(tmp_path) -> None:
+    class InTurn(FakeAnnouncer):
+        @asynccontextmanager
+        async def announce(self, vip, tenure, report):
+            await sleep(int(vip.name) / 2)
+            yield
+
+    rig, seen = rig_with(tmp_path, arp=InTurn(ignore)), set()
+    async with rig.running(rig.resolved(*(evolve(BOTH, name=str(it), address=API.address + it) for it in range(40)))):
+        rig.election.lead("api", 1000)
+        for _ in range(30):
+            await sleep(1)
+            seen.update(fitness_of(rig))
+        assert (seen, all(it.is_held for it in rig.store.snapshot().vips)) == ({100}, True)
+
+
 async def test_failed_proxy_is_no_stall_because_all_may_share_it(tmp_path) -> None:
     rig, seen = rig_with(tmp_path), set()
     rig.opening["tcp"] = ProxyError("no workers")

@@ -10,6 +10,7 @@ import logging
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from anyio import Event, sleep
+from attrs import define
 
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.vip")
 
-#: How long an address may take to come up. The addresses of a large takeover wait for each other, and have longer.
-STALL_SECONDS, STALL_SECONDS_PER_ADDRESS = 4.0, 0.002
+#: How long an address may wait while no other waiting address comes up. Thousands wait for each other in a failover.
+STALL_SECONDS = 4.0
 
 LOOK_SECONDS = 1.0
 
@@ -45,11 +46,12 @@ class Watched(Protocol):
         """Count the address as stalled for that reason; "": it waits no longer."""
 
 
-class _Waiting(NamedTuple):
-    """An address that waits: in which tenure, for how many looks so far, and whether it counts as stalled."""
+@define
+class _Waiting:
+    """An address that waits: in which tenure, for how long so far, and whether it counts as stalled."""
 
     tenure: Tenure
-    looks: int = 0
+    seconds: float = 0.0
     has_stalled: bool = False
 
 
@@ -81,25 +83,25 @@ class StallWatch:
 
     async def _look(self) -> None:
         """Report the addresses that have stalled or recovered since the last look."""
-        before, self._waiting = self._waiting, {}
-        limit = STALL_SECONDS + STALL_SECONDS_PER_ADDRESS * (len(self.addresses) - 1)
+        found = [(address, address.find_wait()) async for address in in_turns(tuple(self.addresses), CHEAP_PER_TURN)]
+        waits = {address: wait for address, wait in found if wait is not None}
+        over = [it for it, known in self._waiting.items() if it not in waits or waits[it].tenure is not known.tenure]
+        for address in over:
+            if self._waiting.pop(address).has_stalled:
+                address.note_stall("")
         stalled: list[tuple[Wait, str]] = []
-        async for address in in_turns(tuple(self.addresses), CHEAP_PER_TURN):
-            wait, known = address.find_wait(), before.get(address)
-            if known is not None and (wait is None or wait.tenure is not known.tenure):
-                if known.has_stalled:
-                    address.note_stall("")
-                known = None
-            if wait is None:
-                continue
-            known = known or _Waiting(wait.tenure)
-            seconds = limit + wait.extra_seconds
-            has_stalled = known.has_stalled or known.looks * LOOK_SECONDS >= round(seconds)
-            self._waiting[address] = _Waiting(wait.tenure, known.looks + 1, has_stalled)
-            if has_stalled and not known.has_stalled:
-                reason = f"{wait.what} has neither started nor failed within {round(seconds)} s"
-                stalled.append((wait, reason))
-                address.note_stall(reason)
+        async for address, wait in in_turns(waits.items()):
+            known = self._waiting.get(address)
+            if known is None:
+                self._waiting[address] = _Waiting(wait.tenure)
+            elif not over and not known.has_stalled:
+                known.seconds += LOOK_SECONDS
+                limit = round(STALL_SECONDS + wait.extra_seconds)
+                if known.seconds >= limit:
+                    known.has_stalled = True
+                    reason = f"{wait.what} has neither started nor failed within {limit} s"
+                    stalled.append((wait, reason))
+                    address.note_stall(reason)
         if stalled:
             wait, reason = stalled[0]
             more = f" (and {len(stalled) - 1} more addresses)" if len(stalled) > 1 else ""
