@@ -146,6 +146,32 @@ async def test_addresses_that_come_up_in_turn_have_not_stalled(tmp_path) -> None
         assert (seen, all(it.is_held for it in rig.store.snapshot().vips)) == ({100}, True)
 
 
+async def test_raised_address_in_the_queue_has_not_stalled(tmp_path) -> None:
+    class Batching(FakeAnnouncer):
+        async def raise_all(self, led):
+            return [vip.name for vip, _ in led]
+
+        async def silence_all(self, tenures):
+            return True
+
+    rig = rig_with(tmp_path, address=Batching(ignore), arp=Batching(ignore))
+    async with rig.running(rig.resolved(BOTH)):
+        rig.reconciler._context.queue.call_later([tuple] * 10_000)  # the work of 15 s comes first
+        rig.election.lead("api", 1000)
+        await sleep(10)
+        assert (fitness_of(rig), rig.store.vips["api"].is_held) == ([100], False)
+
+
+async def test_holder_is_unfit_when_its_last_tenure_never_ends(tmp_path) -> None:
+    rig = rig_with(tmp_path, arp=FakeAnnouncer(ignore, leave_seconds=60))
+    async with rig.running(rig.resolved(BOTH)):
+        rig.election.lead("api", 1)
+        await sleep(2)
+        rig.election.lead("api", 1000)
+        await sleep(7)
+        assert fitness_of(rig) == [0]
+
+
 async def test_failed_proxy_is_no_stall_because_all_may_share_it(tmp_path) -> None:
     rig, seen = rig_with(tmp_path), set()
     rig.opening["tcp"] = ProxyError("no workers")

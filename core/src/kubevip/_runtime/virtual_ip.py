@@ -102,6 +102,7 @@ class VirtualIPTask:
         self._stall = ""
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
+        self._ready: ReadyAddress | None = None
         self._is_ready = False  # every announcer is open and got ready for it
         fitness.expect(self._part, moves_group=vip.moves_group)
         self._show(is_held=False)
@@ -176,7 +177,9 @@ class VirtualIPTask:
         tenure = self._campaign.tenure.value
         if tenure is None or self._is_retired:
             return None
-        if self._is_held:
+        if (ready := self._ready) and ready.raised_in is tenure and ready.tenure.content.value is not tenure:
+            return None  # a batch has raised it, and this task waits for its turn in the queue
+        if self._is_held and self._last_raised_in is tenure:
             if (listener := self._bound.find_waiting()) is None:
                 return None
             what, services = f"its listener {listener.balancer.name}", [listener.proxy.content.value]
@@ -209,7 +212,7 @@ class VirtualIPTask:
         self._failure = None
         self.prepared.set()
         self._publish_health()
-        ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
+        ready = self._ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
         with self._campaign.takeovers.ready(ready):
             try:
                 await ready.tenure.while_filled(partial(self._hold, opened, ready), test=self._is_leading)
@@ -243,6 +246,7 @@ class VirtualIPTask:
         announcing, is_over = CancelScope(shield=True), False
 
         healths = self._held_healths
+        self._context.stalls.wake()
 
         def report(index: int, health: Health) -> None:
             healths[index] = health  # after the tenure nothing reads this list
