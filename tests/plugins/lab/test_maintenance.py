@@ -1,0 +1,41 @@
+"""Short seeded runs of `kubevip lab chaos` with real daemons. Rounds are counted, so a busy machine plays the same."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+def play(directory, actions, *options):
+    """Play each action, and return the names of the rounds. All rounds have to pass."""
+    arguments = [sys.executable, "-P", "-m", "kubevip", "lab", "chaos", "--nodes", "3", "--json", *options]
+    arguments += ["--interval", "20ms", "--timeout", "90s", "--picture", str(directory / "chaos.svg")]
+    arguments += [f"--action={action}" for action in actions]
+    environment = {**os.environ, "TMPDIR": str(directory)}
+    done = subprocess.run(arguments, capture_output=True, text=True, check=False, env=environment, timeout=580)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    report = json.loads(done.stdout)
+    assert (report["trouble"], report["two_holders"]) == ("", [])
+    return [f"{each['action']} {' '.join(each['nodes'])}" for each in report["rounds"]]
+
+
+def test_raft_members_hold_again_with_new_disks(tmp_path):
+    """A member that was restarted and then replaced has a lower incarnation than the others remember."""
+    actions = ("restart", "replace", "reinstall-quorum", "failover")
+    rounds = play(tmp_path, actions, "--timing", "relaxed", "--seed", "158", "--rounds", "3")
+
+    assert rounds == ["reinstall-quorum n3 n2", "restart n1", "replace n1", "failover n1 n2 n3"]
+
+
+def test_vrrp_nodes_answer_after_maintenance(tmp_path):
+    actions = ("add", "remove", "drain", "reload", "flush", "delete-interface", "new-address", "reboot")
+    rounds = play(tmp_path, actions, "--election", "vrrp", "--seed", "20", "--rounds", "8")
+
+    assert sorted(each.split()[0] for each in rounds) == sorted(actions)
