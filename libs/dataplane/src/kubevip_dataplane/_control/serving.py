@@ -220,7 +220,7 @@ class ServedListener:
             route_requests=self._route_requests.add_up([it.route_requests for it in reports]),
             accepted=sum(report.accepted for report in reports),
             connect_errors=sum(report.connect_errors for report in reports),
-            traffic=self._traffic.add_up([it.traffic for it in (*reports, *inherited)]),
+            traffic=self._traffic.add_up([it.traffic for it in reports] + [it.traffic for it in inherited]),
             default_traffic=_UNUSED,
         )
         if health is not None and not any(report.has_ended for report in reports):
@@ -282,8 +282,9 @@ class ServedListener:
 
     @property
     def _seconds_to_obey(self) -> float:
-        reports = (*self._reports.values(), *self._pool.predecessors.reports(self._listener))
-        return OBEY_SECONDS + OBEY_SECONDS_PER_CONNECTION * sum(it.connections for it in reports)
+        own = sum(it.connections for it in self._reports.values())
+        inherited = sum(it.connections for it in self._pool.predecessors.reports(self._listener))
+        return OBEY_SECONDS + OBEY_SECONDS_PER_CONNECTION * (own + inherited)
 
     @property
     def _place(self) -> str:

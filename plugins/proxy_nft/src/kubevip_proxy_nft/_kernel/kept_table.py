@@ -169,7 +169,7 @@ class KeptTable(ABC):
             self._due.clear()
             try:
                 with CancelScope(shield=True):
-                    await to_thread.run_sync(self._carry_out, due, limiter=limiter)
+                    await to_thread.run_sync(self._build_and_carry_out, due, limiter=limiter)
                 if is_new:
                     self._repeat_orders()
                 problem = ""
@@ -243,8 +243,10 @@ class KeptTable(ABC):
         with self._netlink, suppress(OSError):
             will.remove(self._netlink, self.name, self._family)
 
-    def _carry_out(self, queued: Mapping[Place, Wanted | Callable[[], Wanted]]) -> None:
-        due = {place: elements() if callable(elements) else elements for place, elements in queued.items()}
+    def _build_and_carry_out(self, queued: Mapping[Place, Wanted | Callable[[], Wanted]]) -> None:
+        self._carry_out({place: elements() if callable(elements) else elements for place, elements in queued.items()})
+
+    def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
         if not self._is_installed:
             self._present, self._chains = {}, set()
         # Last goes first: shared elements come before their listeners, and go after them.
