@@ -109,6 +109,20 @@ def test_leader_waits_until_the_longest_promise_is_over():
     Liveness(site).try_each_member()
 
 
+def test_promise_of_a_past_upgrade_delays_no_replacement():
+    site = Site()
+    site.lead("n1")
+    Liveness(site).try_each_member()
+    for seconds in (10.0, 0.0):
+        site.do(site.machines["n3"], lambda node, now, seconds=seconds: node.lengthen(seconds, now))
+        site.wait(0.2)
+    site.wait(21.0)
+    site.reinstall("n3")
+    site.wait(REJOIN_SECONDS)
+    assert site["n1"].raft.leader is not None
+    assert site.disk_of("n3") == site.machines["n3"].disk_id
+
+
 def test_next_leader_completes_an_interrupted_replacement():
     site = Site()
     site.lead("n1")

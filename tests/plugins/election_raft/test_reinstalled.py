@@ -109,6 +109,8 @@ async def test_members_with_certificates_need_no_command(tmp_path, lost):
             await tg.start(machines[name].run)
         await until(lambda: is_whole(machines))
         await let_each_hold(machines)
+        assert "nothing to replace" in await machines["n1"].election.request("replace", {"name": "n3"})
+        assert machines["n3"].stand.holds
     assert (tmp_path / "n1" / "n1" / "raft" / "state.old").exists() == (len(lost) == 2)
 
 

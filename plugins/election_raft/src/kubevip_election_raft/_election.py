@@ -247,7 +247,7 @@ class RaftElection:
                 case "remove":
                     await self._leader_requests.change(MemberRecord(name=name), is_removal=True)
                     return f"{name} is no member any more{_alone([it for it in members if it != name])}"
-                case "replace" if name == self._process.name:
+                case "replace" if name == self._process.name or self._has_rejoined(name):
                     self._leader_requests.check_heard()
                     return f"{name} is a member with the disk that it has: there is nothing to replace"
                 case "replace":
@@ -262,6 +262,13 @@ class RaftElection:
                     raise ElectionError(f"unknown request {verb!r}")
         except ValueError as error:
             raise ElectionError(str(error)) from None
+
+    def _has_rejoined(self, name: str) -> bool:
+        """Return whether a voter with a certificate runs with the disk that the cluster knows."""
+        lost_disks = self._driver.node.lost_disks
+        now = self._clock.now()
+        is_present = name in lost_disks.list_present(now) and name not in lost_disks.list_duplicates(now)
+        return lost_disks.has_certificates and is_present
 
     # Reports from the node
 

@@ -79,7 +79,7 @@ class MemberChanges:
     def _seconds_until_next_change(self, now: float) -> float:
         """Return how long to wait before trying to change the voters; 0 if they can change now."""
         leader = self._leader
-        longest_promise = max(self._voter.longest_seconds, leader.longest_promise_seconds)
+        longest_promise = max(self._voter.longest_seconds, leader.find_longest_promise(now))
         due = leader.members_since + longest_promise
         if now >= due and leader.log.members()[0] <= leader.log.commit:
             return 0.0
@@ -183,7 +183,7 @@ class MemberChanges:
         if now < self._disk_review_at:
             return
         self._disk_review_at = now + self._delays.review_seconds
-        met = lost_disks.find_replacement(now, self._leader.longest_promise_seconds)
+        met = lost_disks.find_replacement(now, self._leader.find_longest_promise(now))
         if met is None or self._seconds_until_next_change(now):
             return
         roster = self._roster

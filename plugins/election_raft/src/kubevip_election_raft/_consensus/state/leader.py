@@ -56,9 +56,8 @@ class Progress:
 class Leader:
     """One leadership, from its election to its end.
 
-    `ends_at`: when it is no leader any more, unless a majority answers (CheckQuorum, 6.2). `longest_promise_seconds`:
-    the longest promise that any follower said it may have given, or 0. `members_since`: when this leader learned that
-    the newest list of members is committed.
+    `ends_at`: when it is no leader any more, unless a majority answers (CheckQuorum, 6.2). `members_since`: when this
+    leader learned that the newest list of members is committed.
     """
 
     def __init__(self, term: int, roster: Roster, log: Log, outbox: Outbox, timing: Timing, now: float) -> None:
@@ -70,7 +69,10 @@ class Leader:
         self._round = 0
         self._records = roster.records  # the voters at the last update
         self._began_at = self.beat_at = now
-        self.longest_promise_seconds, self.members_since = 0.0, math.inf
+        self.members_since = math.inf
+        self._long_promises: dict[
+            float, float
+        ] = {}  # by length, when those that voters have reported end at the latest
         self.update_followers()
 
     def update_followers(self) -> None:
@@ -154,8 +156,13 @@ class Leader:
 
     def set_timing(self, timing: Timing) -> None:
         """Lead with other time spans from now on. Followers mentioned no promise shorter than the leader's own."""
-        self.longest_promise_seconds = max(self.longest_promise_seconds, self.timing.promise_seconds)
+        self._long_promises[self.timing.promise_seconds] = math.inf
         self.timing = timing
+
+    def find_longest_promise(self, now: float) -> float:
+        """Return the length of the longest promise that a follower has reported, and that may still run; else 0."""
+        self._long_promises = {seconds: until for seconds, until in self._long_promises.items() if now < until}
+        return max(self._long_promises, default=0.0)
 
     @property
     def has_quorum(self) -> bool:
@@ -267,7 +274,8 @@ class Leader:
         if is_guest:
             follower.has_caught_up = (response.matched or 0) >= self.log.commit
         else:
-            self.longest_promise_seconds = max(self.longest_promise_seconds, response.promise_seconds)
+            if seconds := response.promise_seconds:
+                self._long_promises[seconds] = max(now + seconds, self._long_promises.get(seconds, now))
             if response.round in self._sent:
                 self.ends_at = self._when_it_ends()
         if response.matched is None:
