@@ -83,6 +83,7 @@ def _unshare(flags: int) -> str:
 
 def _enter_user_namespace() -> str:
     uid, gid = os.geteuid(), os.getegid()
+    os.environ.setdefault("USER", str(uid))  # else pytest takes the temporary directory of the machine's root
     if reason := _unshare(CLONE_NEWUSER):
         return f"a user namespace is refused: {reason}"
     try:
