@@ -3,6 +3,7 @@
 # A section begins with `base` and its own `start`. Its edits follow one another, at the path `at`. A step of a path is
 # a key or an index; a path that begins with "/" begins at the top; null removes a key. In `a & b: [1, 2]` the edit is
 # of a, which needs b. Edits that interrupt come last in their section. `$name` is a file that the test makes.
+# With `stored`, the result depends on the node's stored state, so it is not compared with that of a new node.
 
 base:
   apiVersion: kubevip/v1
@@ -32,13 +33,13 @@ shared:
   sourceRanges: [10.9.0.0/24]
 - &tls
   tls.certificates.0.certFile: $other
-  tls.certificates.0.keyFile: $other
+  tls.certificates.0.keyFile: $other2
   tls.clientCaFile: $ca
   tls.clientCertificate: optional
   tls.leastVersion: "1.3"
   backendTls.serverName: backend.example
   backendTls.certFile: $other
-  backendTls.keyFile: $other
+  backendTls.keyFile: $other2
   backendTls.verify & backendTls.caFile: [false, null]
   backendTls.caFile & backendTls.verify: [$ca, true]
 - &api
@@ -161,8 +162,8 @@ proxies:
     routes.0.replacePrefix: /v2
     routes.0.path: /shop
     routes.0.sourceRanges: [10.9.0.0/24]
-    routes.0.redirectToHttps: false
-    redirectToHttps: true
+    routes.0.redirectToHttps & redirectToHttps: [false, true]
+    redirectToHttps: false
     httpsPort: 8443
     requestHeaders.set: {X-Site: shop}
     requestHeaders.remove: [X-Debug]
@@ -178,8 +179,7 @@ proxies:
     errorPages.0.text: back soon
     errorPages.0.contentType: text/plain
     errorPages.0.file & errorPages.0.text: [$token, null]
-    routeOrder: written
-    routes.0.name: shop
+    routes.0.name & routeOrder: [shop, written]
     routes.0.requestHeaders: {set: {A: b}, remove: [C], add: {D: e}}
     routes.0.responseHeaders: {set: {A: b}, remove: [C], add: {D: e}}
     routes.0.cookieAffinity: shop
@@ -205,6 +205,12 @@ proxies:
     routes.1.answer.location: /new
     routes.1.answer.keepPath: true
     routes.1.answer.scheme & routes.1.answer.location & routes.1.answer.keepPath: [https, null, null]
+- of: proxy http options
+  at: loadBalancers.0.http
+  start:
+    /loadBalancers.0.type: http
+    routes: [{path: /shop, backends: ["10.0.1.3:8080"]}, {path: /shop/cart, backends: ["10.0.1.3:8080"]}]
+  edits: {routeOrder: written}
 - of: proxy http options
   at: loadBalancers.0.http
   tls: true
@@ -335,11 +341,16 @@ elections:
   edits: {whenUnfit: withdraw, linger: 2s, lease: 50s}
 - of: election raft
   at: elections.raft
-  start: {/groups.web.election: raft, insecure: true, timing: {heartbeat: 300ms, promise: 3s}, members: [{name: n1, address: 10.0.1.2}]}
+  start: &raft {/groups.web.election: raft, insecure: true, timing: {heartbeat: 300ms, promise: 3s}, members: [{name: n1, address: 10.0.1.2}]}
   edits:
     timing.heartbeat: 200ms
     timing.promise: 4s
     standFirst: true
+- of: election raft
+  at: elections.raft
+  stored: true  # a running cluster keeps its members; a new node would wait for n2 and n3
+  start: *raft
+  edits:
     members.1.name & members.1.address & members.2: [n2, 10.0.1.98, {name: n3, address: 10.0.1.97}]
     members.1.address: 10.0.1.99
     members.1.port: 10001
