@@ -13,6 +13,7 @@ import attrs
 import pytest
 from anyio import sleep
 from tests.event_loops import on_asyncio
+from tests.waiting import until
 
 from kubevip import Duration, Health, Level, VirtualIP
 from kubevip.errors import AnnounceError
@@ -273,7 +274,7 @@ async def test_log_says_when_a_member_claims_a_held_address(wire: Wire, tmp_path
     async with ARP.open(ArpConfig(count=1), host) as announcer:
         async with announcer.announce(VIP4, make_tenure(group="api"), healths.append):
             wire.send(announcement(VIP4.address, RIVAL, is_router=False, marks=marks)[0])
-            await sleep(0.1)
+            await until(lambda: healths[-1].reason)
     assert healths[-1].reason == "10.9.0.100: 02:00:00:00:bb:01, a member of this cluster, claims it too"
 
 
@@ -290,8 +291,7 @@ async def test_announcer_ignores_malformed_frames(wire: Wire, tmp_path: Path) ->
             await sleep(0.1)
             assert healths == [Health()]
             wire.send(whole)
-            await sleep(0.1)
-            assert healths[-1].reason
+            await until(lambda: healths[-1].reason)
 
 
 @pytest.mark.parametrize(
