@@ -16,6 +16,7 @@ import pytest
 from anyio import create_task_group, fail_after, to_thread
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.users import needs_other_users
 
 from kubevip._daemon import control_socket
 from kubevip._daemon.control_socket import Request, _encode, parse_request, serve
@@ -292,7 +293,7 @@ async def test_server_leaves_the_socket_of_its_successor(tmp_path: Path) -> None
 
 @pytest.mark.process
 @anyio_test
-@pytest.mark.skipif(os.geteuid() != 0, reason="another user is needed")
+@needs_other_users
 async def test_server_refuses_another_user(tmp_path: Path) -> None:
     """The file is opened to all, so that the credentials alone decide."""
     path = tmp_path / "control.sock"

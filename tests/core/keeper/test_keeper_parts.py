@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.users import can_change_user
 
 from kubevip_keeper import _processes
 from kubevip_keeper.__main__ import keep
@@ -125,7 +126,7 @@ def test_state_directory_is_made_private_with_its_parents(tmp_path: Path) -> Non
 
 def test_state_directory_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     own = os.geteuid()
-    if own == 0:
+    if can_change_user():
         os.chown(tmp_path, 12345, -1)
     else:
         monkeypatch.setattr(os, "geteuid", lambda: own + 1)

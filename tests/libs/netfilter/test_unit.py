@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 from tests.checkout import ROOT
+from tests.users import needs_other_users
 
 from kubevip import Machine, Outlook
 from kubevip_checks.plugin import PROCESS
 from kubevip_netfilter.unit import SAMPLE, Obstacle, Unit, find_unit
 
 SAMPLE_FILE = ROOT / "examples" / "kubevip.service"
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 def test_assumed_settings_are_those_of_the_sample() -> None:
@@ -23,7 +23,7 @@ def test_assumed_settings_are_those_of_the_sample() -> None:
 
 
 @pytest.mark.process
-@as_root
+@needs_other_users
 @pytest.mark.parametrize("owner", [(0, 0), (65534, 0), (65534, 65534)])
 @pytest.mark.parametrize("modes", [(0o700, 0o644), (0o710, 0o640), (0o711, 0o600), (0o755, 0o664), (0o711, 0o606)])
 def test_unit_refuses_what_the_kernel_refuses(tmp_path, owner, modes) -> None:
@@ -40,7 +40,7 @@ def test_unit_refuses_what_the_kernel_refuses(tmp_path, owner, modes) -> None:
     assert (Unit(SAMPLE[:1]).refuses_reading(file, with_capabilities=True) is not None) == is_refused
 
 
-@as_root
+@needs_other_users
 def test_check_names_the_line_for_a_pid_file_of_another_user(tmp_path) -> None:
     (tmp_path / "data").mkdir(0o700)
     os.chown(tmp_path / "data", 65534, 65534)
@@ -53,7 +53,7 @@ def test_check_names_the_line_for_a_pid_file_of_another_user(tmp_path) -> None:
     assert Unit([SAMPLE[0], line]).refuses_reading(file, with_capabilities=False) is not None
 
 
-@as_root
+@needs_other_users
 def test_drop_ins_of_the_installed_unit_count(tmp_path) -> None:
     shutil.copy(SAMPLE_FILE, tmp_path)
     log, script = Path("/var/log/moves.log"), Path("/root/check.sh")

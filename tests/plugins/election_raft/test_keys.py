@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
+from tests.users import needs_other_users
 
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.channel import PlainChannel, TlsChannel
@@ -67,7 +68,7 @@ def test_keys_are_refused_when_others_can_read_or_replace_them(
         load_keys(keys / "n1", "n1")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@needs_other_users
 def test_files_of_another_user_are_refused(keys: Path) -> None:
     os.chown(keys / "n1" / "ca.crt", 12345, -1)
     with pytest.raises(KeysError, match=r"ca\.crt: user 12345 owns it and can replace it: chown 0 "):

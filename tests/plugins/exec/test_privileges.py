@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.integration.looking import eventually
 from tests.plugins.exec.test_exec import config
+from tests.users import needs_other_users
 
 from kubevip import Machine, Outlook, Severity
 from kubevip_exec._commands import run_command
@@ -22,7 +23,6 @@ from kubevip_netfilter.unit import SAMPLE, Unit
 
 OUTLOOK = Outlook(node_name="n1", instance="test", machine=Machine())
 SECTIONS = [(CHECK, "command"), (OBSERVER, "onGained"), (ANNOUNCER, "before")]
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 @pytest.fixture(autouse=True)
@@ -36,7 +36,7 @@ def write_script(folder: Path, text: str) -> str:
     return str(folder / "script")
 
 
-@as_root
+@needs_other_users
 @pytest.mark.parametrize(
     ("text", "reasons"),
     [
@@ -59,7 +59,7 @@ def test_check_finds_what_a_script_needs(tmp_path, text, reasons):
         assert [it.reason for it in find_obstacles(words, {}, Unit(SAMPLE))] == reasons
 
 
-@as_root
+@needs_other_users
 @pytest.mark.parametrize(("provider", "key"), SECTIONS)
 def test_check_names_the_line_and_is_content_with_it(provider, key):
     keys = {key: ["sh", "-c", "date >>/var/log/moves.log"]}
@@ -73,7 +73,7 @@ def test_check_names_the_line_and_is_content_with_it(provider, key):
 
 
 @pytest.mark.process
-@as_root
+@needs_other_users
 @pytest.mark.anyio
 async def test_failure_names_the_line_that_makes_it_work(tmp_path):
     (tmp_path / "theirs").touch(0o600)
