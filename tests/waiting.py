@@ -2,6 +2,7 @@
 
 Both call `see` until it returns something true, or `wanted` if that is given, and return that value. The limit is long
 because it only ends a test that has already failed. Pass `seconds` only if the limit is part of what the test asserts.
+If `see` raises one of the exceptions in `ignoring`, the condition is not met yet.
 """
 
 import inspect
@@ -15,22 +16,26 @@ LIMIT_SECONDS = 90.0
 _ANYTHING_TRUE = object()
 
 
-async def until(see, wanted=_ANYTHING_TRUE, *, seconds=LIMIT_SECONDS, explain=str):
+async def until(see, wanted=_ANYTHING_TRUE, *, seconds=LIMIT_SECONDS, explain=str, ignoring=()):
     """Wait on the clock of the event loop, which may be virtual. `see` may return an awaitable."""
     seen = None
     with anyio.move_on_after(seconds):
         while True:
-            seen = see()
-            if inspect.isawaitable(seen):
-                seen = await seen
-            if _is_wanted(seen, wanted):
-                return seen
+            try:
+                seen = see()
+                if inspect.isawaitable(seen):
+                    seen = await seen
+            except ignoring as error:
+                seen = error
+            else:
+                if _is_wanted(seen, wanted):
+                    return seen
             await anyio.sleep(0.005)
     raise _failure(seen, wanted, seconds, explain)
 
 
 def wait_until(see, wanted=_ANYTHING_TRUE, *, seconds=LIMIT_SECONDS, explain=str, ignoring=()):
-    """Wait in real time. If `see` raises one of the exceptions in `ignoring`, the condition is not met yet."""
+    """Wait in real time."""
     end = time.monotonic() + seconds
     pause_seconds = 0.005
     while True:

@@ -42,6 +42,7 @@ async def test_holder_keeps_the_group_when_its_endpoint_fails(
         follower.send(signal.SIGCONT)
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 async def test_holder_keeps_the_group_when_etcd_loses_its_leader(
     members: list[Member], tmp_path: Path, fault: signal.Signals
@@ -70,6 +71,7 @@ async def test_holder_lets_go_when_etcd_loses_its_majority(members: list[Member]
         assert len(set(nodes["n1"].terms)) == len(nodes["n1"].terms)
 
 
+@pytest.mark.timed
 async def test_nobody_holds_beside_one_whom_the_store_forgot(tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = tmp_path_factory.mktemp("forgetful")
     with running(tmp_path_factory.mktemp("etcd")) as (member,):

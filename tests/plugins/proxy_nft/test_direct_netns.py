@@ -407,7 +407,8 @@ def test_next_version_goes_on_with_the_flows(tmp_path):
                 await until_used(at, "tcp", 4, "a", "b")
                 await serving.settle()
                 async with old.hand_over(10) as describe:
-                    state = json.loads(json.dumps(describe().state)) | {"workers": []}
+                    handover = await until(describe, ignoring=BlockingIOError)  # as the core does
+                    state = json.loads(json.dumps(handover.state)) | {"workers": []}
         async with open_proxy(handed_over=Handover(state=state)) as (new, _):
             await new._direct.flows.settle()
             async with new.stand_by(direct("tcp", 4, a, b), ignore):
