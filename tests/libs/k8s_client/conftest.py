@@ -45,7 +45,9 @@ def fake_api_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[ApiSe
         yield server
 
 
-@pytest.fixture(params=["fake", pytest.param("real", marks=pytest.mark.apiserver)])
+@pytest.fixture(
+    params=[pytest.param("fake", marks=pytest.mark.process), pytest.param("real", marks=pytest.mark.apiserver)]
+)
 def server(request: pytest.FixtureRequest) -> ApiServer:
     found: ApiServer = request.getfixturevalue("api_server" if request.param == "real" else "fake_api_server")
     return found
