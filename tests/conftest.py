@@ -108,6 +108,7 @@ def _why_no_network_namespace() -> str:
 
 def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("KUBECONFIG", None)  # no test asks the cluster of whoever runs it
+    os.environ["PATH"] += ":/usr/sbin:/sbin"  # an ordinary user's PATH lacks nft
     config.stash[refusals] = {
         "netns": _why_no_network_namespace(),
         "apiserver": servers.missing(),

@@ -17,3 +17,6 @@ def can_change_user():
 
 
 needs_other_users = pytest.mark.skipif(not can_change_user(), reason="needs root, to act as another user")
+outside_user_namespace = pytest.mark.skipif(
+    os.geteuid() == 0 and not can_change_user(), reason="a user namespace changes the owners and permissions of files"
+)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.users import can_change_user
+from tests.users import outside_user_namespace
 
 from kubevip import Command, Interface, Machine, __version__
 from kubevip._cli.main import main
@@ -269,7 +269,7 @@ def ordinary_user() -> Iterator[None]:
         os.seteuid(was)
 
 
-@pytest.mark.skipif(os.geteuid() == 0 and not can_change_user(), reason="root of a user namespace reads all its files")
+@outside_user_namespace
 def test_check_needs_no_right_to_see_the_keys(capsys, monkeypatch) -> None:
     # An ordinary user may be unable to read the folder of this checkout, so the first run reads the metadata for all.
     found = list(metadata.distributions())

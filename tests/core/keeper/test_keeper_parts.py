@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.users import can_change_user
+from tests.users import outside_user_namespace
 
 from kubevip_keeper import _processes
 from kubevip_keeper.__main__ import keep
@@ -124,9 +124,10 @@ def test_state_directory_is_made_private_with_its_parents(tmp_path: Path) -> Non
     assert path.stat().st_mode & 0o7777 == 0o700
 
 
+@outside_user_namespace
 def test_state_directory_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     own = os.geteuid()
-    if can_change_user():
+    if own == 0:
         os.chown(tmp_path, 12345, -1)
     else:
         monkeypatch.setattr(os, "geteuid", lambda: own + 1)

@@ -11,6 +11,7 @@ import functools
 import inspect
 import os
 import select
+import shutil
 import signal
 import socket
 import struct
@@ -55,6 +56,8 @@ neighbour replace 2001:db8:9::2 lladdr 02:00:00:00:aa:02 dev e0
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if pyfuncitem.get_closest_marker("netns") is None:
         return None
+    if not (shutil.which("ip") and shutil.which("nft")):
+        pytest.skip("needs ip and nft (Debian: iproute2, nftables)")
     with tempfile.TemporaryFile() as output:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # idle threads of trio do not matter to the child

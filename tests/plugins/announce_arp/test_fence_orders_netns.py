@@ -11,6 +11,7 @@ from contextlib import suppress
 
 import pytest
 from tests.plugins.announce_arp.test_fence_netns import GATE, PACKED, make_fence
+from tests.users import needs_other_users
 
 from kubevip_announce_arp._fence.tables import LIFETIMES_MS, order
 from kubevip_announce_arp._upkeep import will
@@ -38,6 +39,7 @@ def send_orders(secret: bytes) -> None:
                 sender.order(body)
 
 
+@needs_other_users
 def test_only_a_marked_packet_on_lo_opens_the_fence(wire, shell) -> None:
     """Even with the secret from a saved firewall, and where a rule marks all that comes from the wire."""
     secret = bytes.fromhex(make_fence().describe()["secret"])

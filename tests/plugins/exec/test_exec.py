@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, fail_after
 from attrs import evolve
+from tests.users import outside_user_namespace
 from tests.waiting import until
 
 from kubevip import Machine, Outlook, Section, Severity, VirtualIP, structure
@@ -124,6 +125,7 @@ async def test_command_ends_while_its_child_keeps_the_pipe(log):
     os.kill(int(log.lines[0]), signal.SIGKILL)
 
 
+@outside_user_namespace
 @pytest.mark.parametrize("writable", [".", ".."])
 @pytest.mark.parametrize("way", ["directly", "by a link", "by a shell"])
 def test_program_that_others_may_write_is_refused(script, tmp_path, writable, way):

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 import yaml
+from tests.users import outside_user_namespace
 
 from kubevip._cli.main import main
 from kubevip.errors import ConfigError
@@ -31,6 +32,7 @@ def run(*texts: str, machines=("", "", "")):
     return yaml.safe_load(write_draft(draft)), [it.text for it in draft.remarks if it.fate is Fate.LOST]
 
 
+@outside_user_namespace
 def test_import_prints_the_expected_file(capsys, monkeypatch) -> None:
     monkeypatch.chdir(FILES)
     assert main(["import", "haproxy.cfg", "keepalived.conf"]) == 0  # so `check` accepts it
