@@ -179,7 +179,7 @@ class VirtualIPTask:
             return None
         if (ready := self._ready) and ready.raised_in is tenure and ready.tenure.content.value is not tenure:
             return None  # a batch has raised it, and this task waits for its turn in the queue
-        services: list[object]
+        services: Sequence[object]
         if self._is_held and self._last_raised_in is tenure:
             if (listener := self._bound.find_waiting()) is None:
                 return None
