@@ -103,6 +103,6 @@ class StallWatch:
                     stalled.append((wait, reason))
                     address.note_stall(reason)
         if stalled:
-            wait, reason = stalled[0]
+            wait, reason = min(stalled, key=lambda it: it[0].vip)
             more = f" (and {len(stalled) - 1} more addresses)" if len(stalled) > 1 else ""
             logger.error("group %s is not served on this node: vip %s: %s%s", wait.tenure.group, wait.vip, reason, more)
