@@ -130,7 +130,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--action",
         action="append",
         choices=ACTION_NAMES,
-        help="play only this action; may be given more than once; default: all that apply",
+        metavar="NAME",
+        help=f"play only this action: {', '.join(ACTION_NAMES)}; may be given more than once; default: all that apply",
     )
     chaos.add_argument("--rounds", type=_count(1, 100_000), metavar="N", help="play N rounds, regardless of --seconds")
     chaos.add_argument(
