@@ -319,6 +319,7 @@ async def test_watch_yields_events_until_the_server_ends_it(tmp_path: Path) -> N
 
 
 @pytest.mark.process
+@pytest.mark.timed
 async def test_watch_times_out_when_it_falls_silent(tmp_path: Path) -> None:
     begun = b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1d\r\n{"type":"ADDED","object":{}}\n\r\n'
     async with serving(begun, stay_open=True) as server:

@@ -312,6 +312,7 @@ async def test_node_asks_for_an_address_that_is_new_in_a_held_group(wire: Wire, 
                 assert probes(wire, new) == 3
 
 
+@pytest.mark.timed
 async def test_many_first_claims_share_the_sockets_of_a_device(wire: Wire, shell: Shell, tmp_path: Path) -> None:
     vips = [attrs.evolve(VIP4, name=f"v{number}", address=ip_address("10.9.0.100") + number) for number in range(100)]
     most = [0]

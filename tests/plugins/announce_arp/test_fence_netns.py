@@ -142,6 +142,7 @@ def make_fence(instance: str = "test", others: int = 0) -> Fence:
     return fence
 
 
+@pytest.mark.timed
 def test_fence_reports_a_late_renewal(wire: Wire, shell: Shell) -> None:
     fence = make_fence()
     assert fence.renew({"api": time.monotonic() + 0.08}).opened == {"api"}

@@ -181,6 +181,7 @@ def test_doctor_and_plan_name_each_kind_of_port(tmp_path: Path) -> None:
 
 
 @pytest.mark.netns
+@pytest.mark.timed
 def test_doctor_sums_up_a_thousand_closed_addresses(tmp_path: Path) -> None:
     find_program("nft")
     vips = "".join(f"- {{name: v{it}, address: {ip_address('10.77.4.0') + it}, group: g}}\n" for it in range(1000))
