@@ -22,6 +22,7 @@ AGENTS = {
 }
 OBSERVERS = {
     "exec": lambda: {"command": ["true"]},
+    "history": dict,
     "metrics": lambda: {"listen": f"127.0.0.1:{free_port()}", "kubeVipNames": True},
     "web": lambda: {"listen": f"127.0.0.1:{free_port()}"},
     "webhook": lambda: {"url": f"http://127.0.0.1:{free_port()}/"},

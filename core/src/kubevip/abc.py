@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from kubevip._contract.tenure import Tenure
     from kubevip._contract.toolbox.latest import Latest
     from kubevip.control import Client
+    from kubevip.status import HistoryRow
 
 
 class Election(Protocol):
@@ -275,6 +276,8 @@ class SupportsRequests(Protocol):
 
     After `kubevip move` the core asks each such announcer "look" with {"group": NAME}. One that can see other nodes'
     addresses returns {NAME OF A VIRTUAL IP: whether another node answers for it}.
+
+    The core logs each request of a client with its user and arguments, except "list" and "look", which change nothing.
     """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
@@ -375,6 +378,15 @@ class SupportsReasons(Protocol):
 
 
 @runtime_checkable
+class SupportsHistory(Protocol):
+    """An observer that keeps the node's history. Other plugins read it by `Host.history`."""
+
+    def history(self) -> Sequence[HistoryRow]:
+        """Return the records, the newest last; called from the event loop, must be cheap."""
+        ...
+
+
+@runtime_checkable
 class SupportsLoad(Protocol):
     """A source that can be read once, before anything runs: for start-up, `kubevip check` and `kubevip plan`."""
 
@@ -423,6 +435,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """Returns the sockets of an instance, on any node; the core refuses a load balancer that needs one of them."""
     stays_open: Callable[[ConfigT], bool] | None = None
     """Elections, announcers: whether a configured instance is open even while unused, because its peers count on it."""
+    is_on_by_default: bool = False
+    """Observers: whether an instance with the default settings is open when the configuration has none."""
     is_exclusive: bool = True
     """Elections: False if a partition can leave two nodes leading one group; `plan` and `status` then say so."""
     has_many_holders: bool = False

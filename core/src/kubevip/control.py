@@ -7,11 +7,13 @@ import errno
 import json
 import math
 import os
+import pwd
 import socket
 import struct
 import sys
 import time
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from kubevip.status import GroupRow
 
 SOCKET_NAME = "control.sock"  #: The socket's name in the state directory.
+OFFLINE_COMMANDS_NAME = "offline-commands.jsonl"  #: The file of `Client.record_offline_command`.
 REQUEST_LIMIT = 1 << 16  # bytes of one request
 ANSWER_LIMIT = 1 << 24  # bytes of one answer; the status of ten thousand addresses takes some three million
 TIMEOUT_SECONDS = 75.0  # longer than a daemon takes over a request
@@ -65,7 +68,7 @@ class Client:
         :raises NotPermittedError: when this user may not speak to the daemon.
         :raises ControlError: when the daemon refuses, with its own message, or when its answer is malformed.
         """
-        message: dict[str, object] = {"verb": verb, "args": dict(args or {})}
+        message: dict[str, object] = {"verb": verb, "args": dict(args or {}), "user": _find_user()}
         if target is not None:
             message["target"] = {"kind": target[0], "name": target[1]}
         line = json.dumps(message, separators=(",", ":")).encode() + b"\n"
@@ -91,6 +94,16 @@ class Client:
         except OSError as exc:
             raise ControlError(f"{self.path}: {exc.strerror}") from exc
         return _result(answer)
+
+    def record_offline_command(self, command: str) -> None:
+        """Note that this user has changed the state of a stopped daemon by `command`; the next daemon logs that."""
+        user = _find_user()
+        record = {"time": time.time(), "user": user, "message": f"{user} ran `{command}`"}  # noqa: TID251 -- only shown
+        path = self.path.with_name(OFFLINE_COMMANDS_NAME)
+        with contextlib.suppress(OSError):  # the command itself has succeeded
+            descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+            with open(descriptor, "w") as file:
+                file.write(f"{json.dumps(record)}\n")
 
     @contextlib.contextmanager
     def _connected(self) -> Generator[socket.socket]:
@@ -194,6 +207,17 @@ def reachable(path: Path) -> Generator[str]:
         yield f"/proc/self/fd/{folder}/{path.name}"
     finally:
         os.close(folder)
+
+
+@cache
+def _find_user() -> str:
+    """Return the user of this process for the daemon's log: "root", or after sudo "alice (as root)"."""
+    try:
+        user = pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        user = f"uid {os.geteuid()}"
+    person = os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER") or user
+    return user if person == user else f"{person} (as {user})"
 
 
 def _peer_of(connection: socket.socket) -> int:

@@ -177,8 +177,10 @@ async def test_observers_hear_what_can_be_counted(tmp_path: Path) -> None:
         election.candidacies["api"].report(Leading(term=1, valid_until=now + 100, cause=cause))
         await sleep(1)
         announcer.reports["api"](Health(level=Level.DEGRADED, reason="claimed by another machine"))
-    leading, announced, fitness, health = heard[:4]
-    assert (fitness.message, fitness.fields) == ("vip api: claimed by another machine", {"group": "api", "fitness": 50})
+    leading, announced, failover, fitness, health = heard[:5]
+    assert failover.message == "group api went to n1, because n3 is silent; outage 170 ms"
+    assert fitness.message == "vip api: claimed by another machine"
+    assert fitness.fields == {"group": "api", "fitness": 50, "reason": fitness.message, "is_drained": False}
     assert leading.fields == {"group": "api", "term": 1, "why": "n3 is silent", "kind": "other"}
     assert [round(part) for part in announced.fields["outage_ms"]] == [160, 10, 0, 0]
     assert health.fields == {"vip": "api", "level": "degraded"}

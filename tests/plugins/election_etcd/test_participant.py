@@ -172,3 +172,26 @@ def test_move_is_refused_to_a_node_that_would_give_it_away() -> None:
     assert "cannot hold all of it" in store.mine.refusal("n2")
     assert "is unfit for it, or drained" in store.mine.refusal("n3")
     assert store.mine.refusal("n4") == "n4 does not stand for it"
+
+
+@pytest.mark.parametrize(
+    ("fitness", "is_drained", "why"),
+    [(100, False, "n1 is gone"), (0, False, "n1 is unfit"), (0, True, "n1 was drained")],
+)
+@pytest.mark.anyio
+async def test_next_holder_reads_the_cause_from_the_last_key(fitness, is_drained, why) -> None:
+    reports = []
+    participant = Participant("n2")
+    participant.key = b"2"
+    participant.stand(Placement(), 100, 0)
+    value = write_value("n1", fitness, is_drained=is_drained)
+    assert read_value(value) == ("n1", fitness)
+    participant.line.by_key[b"1"] = Candidate.of(SimpleNamespace(key=b"1", value=value, created=1))
+    participant.line.by_key[b"2"] = Candidate(key=b"2", node="n2", fitness=100, created=2)
+    reporter = Reporter(SimpleNamespace(group="web", shares_lease=True, report=reports.append), participant, {})
+    lease = Lease(math.inf)
+    reporter.report_leadership(lease)
+    del participant.line.by_key[b"1"]
+    participant.decide(1)
+    reporter.report_leadership(lease)
+    assert reports[-1].cause.why == why

@@ -129,7 +129,7 @@ async def test_later_group_reports_no_outage(server: Leases, tmp_path: Path) -> 
         await sleep(100)
         later = (await second.node.stand("later").leads()).cause
         assert held.cause is not None
-        assert later == Cause(why=held.cause.why, kind=held.cause.kind)
+        assert later == Cause(why=held.cause.why, kind=held.cause.kind, may_be_fault=True)
         assert held.cause.silent_since is not None
 
 

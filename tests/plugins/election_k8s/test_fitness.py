@@ -254,7 +254,7 @@ async def test_group_leaves_a_drained_node_at_once(server: Leases, tmp_path: Pat
         assert it.ups("a") == ["n1", successor]
         assert it.silent_seconds("a") < 0.1
         (vip, *_) = it.machines[successor].store.snapshot().vips
-        assert vip.why == "n1 is unfit"
+        assert vip.why == "n1 was drained"
         assert (
             "annotations" not in server.objects[LEASE]["metadata"]
             or not server.objects[LEASE]["metadata"]["annotations"]
@@ -287,7 +287,7 @@ async def test_holder_withdraws_its_offer_when_it_is_fit_again(server: Leases, t
         await sleep(10)
         it.machines["n1"].drain()
         await sleep(10)
-        assert server.objects[LEASE]["metadata"]["annotations"] == {"kubevip.io/move-to": "*1"}
+        assert server.objects[LEASE]["metadata"]["annotations"] == {"kubevip.io/move-to": "*01"}
         it.machines["n1"].group_state.fitness.forget("drain")
         await sleep(0.1)
         assert server.objects[LEASE]["metadata"]["annotations"] == {}

@@ -15,6 +15,7 @@ from tests.plugins.election_raft.group import decode, encode
 from tests.waiting import until
 
 from kubevip import Leading
+from kubevip.control import Client
 from kubevip.errors import ElectionError, NoDaemonError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
@@ -217,11 +218,8 @@ def test_decoder_refuses_an_invalid_epoch(epoch: bytes) -> None:
 # The command
 
 
-class Stopped:
+class Stopped(Client):
     """A daemon that does not run, and where its state is."""
-
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / "control.sock"
 
     def request(self, verb: str) -> object:
         raise NoDaemonError("no daemon answers")

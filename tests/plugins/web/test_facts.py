@@ -10,7 +10,7 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 
 from kubevip import Event
 from kubevip._cli.status import degraded
-from kubevip.status import read_status
+from kubevip.status import HistoryRow, read_status
 from kubevip_web._facts.history import MOST_SAMPLES, MOST_TAKEOVERS, History, Led, Takeover, counted
 from kubevip_web._facts.overview import FEW_ROWS, Filter, Overview, overview
 from kubevip_web._facts.report import Report, packed, report_of, unpacked
@@ -146,14 +146,13 @@ def test_page_shows_what_other_nodes_say_of_themselves() -> None:
     there = status(
         node="n2", vips=[{**vip(), "holder": "n2"}], listeners=[listener(0, [backend(**DOWN)], connections=5)]
     )
-    took = History(node="n2", began_at=NOW - 50)
-    took.notify(event("leading", group="vip0", why="n1 stopped"), NOW - 40)
+    first = HistoryRow(time=NOW - 90, kind="move", groups=("vip0",), holder="n1", why="first")
+    second = HistoryRow(time=NOW - 40, kind="move", groups=("vip0",), holder="n2")
+    took = History(node="n2", began_at=NOW - 50, records=lambda: [second._replace(why="n1 stopped")])
     took.connections = took.connections.followed_by(read_status(there))
     other = unpacked(packed(report_of(read_status(there), took.past())))
 
-    here = History(node="n1", began_at=NOW - 100)
-    here.notify(event("leading", group="vip0", why="first"), NOW - 90)
-    here.notify(event("following", group="vip0", leader="n2"), NOW - 40)  # as n2 says itself, with the reason
+    here = History(node="n1", began_at=NOW - 100, records=lambda: [first, second])
     here.connections = here.connections.followed_by(read_status(status()))
     found = seen(status(vips=[vip(holder="n2")]), other, history=here)
 
@@ -188,22 +187,21 @@ def test_report_of_another_version_leaves_things_open() -> None:
 # History
 
 
-def test_history_tells_takeovers_of_one_moment_as_one() -> None:
-    history = History(node="n1", began_at=NOW)
-    for number in range(5):
-        history.notify(event("leading", group=f"g{number}", why="n3 is silent"), NOW + 1)
-    for number, parts in ((0, (1.0, 2.0, 3.0, 4.0)), (4, (5.0, 5.0, 5.0, 5.0)), (1, (0.0, 0.0, 0.0, 1.0))):
-        history.notify(event("announced", group=f"g{number}", outage_ms=parts), NOW + 1.1)
-    history.notify(event("following", group="g0", leader="n2"), NOW + 9)
-    history.notify(event("following", group="g0", leader=None), NOW + 9)
-    assert history.past().takeovers == (
-        Takeover(at=NOW + 1, holder="n1", why="n3 is silent", groups=("g0", "g1", "g2"), count=5, outage_ms=(5.0,) * 4),
-        Takeover(at=NOW + 9, holder="n2", groups=("g0",)),
+def test_page_shows_the_failovers_of_the_history() -> None:
+    groups = ("g0", "g1", "g2", "g3", "g4")
+    records = [
+        HistoryRow(time=NOW - 9, kind="daemon"),
+        HistoryRow(time=NOW - 5, kind="failover", groups=groups, holder="n1", why="n3 died", outage_ms=(5.0,) * 4),
+    ]
+    past = History(node="n1", began_at=NOW, records=lambda: records).past()
+    assert past.began_at == NOW - 9
+    assert past.takeovers == (
+        Takeover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count=5, outage_ms=(5.0,) * 4),
     )
 
 
 def test_history_has_bounds() -> None:
-    history = History(node="n1", began_at=NOW)
+    history = History(node="n1", began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MOST_TAKEOVERS)
     for number in range(2 * MOST_TAKEOVERS):
         history.notify(event("leading", group="g", why=str(number)), NOW + number)
         history.notify(event("following", group="g", leader="n2"), NOW + number)

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 from tests.plugins.web.states import DOWN, NOW, backend, election, listener, member, service, status, vip
 
-from kubevip import Event
-from kubevip.status import read_status
+from kubevip.status import HistoryRow, read_status
 from kubevip_web._facts.history import History
 from kubevip_web._facts.overview import MOST_ROWS, Filter, overview
 from kubevip_web._facts.report import report_of
@@ -51,8 +50,8 @@ def shown(said: Any, row_filter: Filter | None = None, history: History | None =
 
 
 def test_page_has_all_facts() -> None:
-    history = History(node="n1", began_at=NOW - 100)
-    history.notify(Event(name="leading", message="", fields={"group": "vip0", "why": "n3 is silent"}), NOW - 50)
+    failover = HistoryRow(time=NOW - 50, kind="failover", groups=("vip0",), holder="n1", why="n3 is silent")
+    history = History(node="n1", began_at=NOW - 100, records=lambda: [failover])
     backends = [backend(), backend("192.0.2.22:80", **DOWN)]
     text = Text(shown(status(listeners=[listener(0, backends)]), history=history)).text
     for fact in (

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 #: The provider that `--config` implies, as the entry point "file" of the base distribution promises.
 FILE_SOURCE = "file"
 
+#: The entry point of the base distribution that `--plugins` cannot leave out, so that every node has a history.
+BASE_PLUGIN = "commands"
+
 #: The origin of a configuration that is in no file.
 ENVIRONMENT = "environment"
 
@@ -52,11 +55,11 @@ def base_of(config: Path | None) -> Desired:
 
 
 def load_plugins(options: Options) -> PluginRegistry:
-    """Load the plugins that were asked for, and the file source that a configuration file implies.
+    """Load the plugins that were asked for, the base plugin, and the file source that a configuration file implies.
 
     :raises PluginError: see `PluginRegistry.load`.
     """
-    implied = (FILE_SOURCE,) if options.config is not None else ()
+    implied = (BASE_PLUGIN, FILE_SOURCE) if options.config is not None else (BASE_PLUGIN,)
     return PluginRegistry.load(options.plugins, also=implied, trace=options.trace_plugins)
 
 

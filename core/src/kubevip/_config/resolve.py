@@ -70,6 +70,10 @@ def resolve_frame(snapshots: Sequence[Desired], registry: PluginRegistry) -> Fra
         found = resolver.instance(instance.kind, instance.name, instance.section.places)
         if found is not None and (instance.kind in _ALWAYS_OPEN or _stays_open(found)):
             resolver.use(instance.kind, instance.name)
+    configured = {it.section.provider for it in desired.instances if it.kind is Kind.OBSERVER}
+    for name, provider in registry.providers(Kind.OBSERVER).items():
+        if provider.is_on_by_default and name not in configured and resolver.instance(Kind.OBSERVER, name, Places()):
+            resolver.use(Kind.OBSERVER, name)
     resolved = resolver.resolved()
     left_out = dict.fromkeys(resolver.named_groups)
     return Frame(

@@ -17,11 +17,12 @@ from kubevip._config.judgement import errors_of, judge, problems_to_log
 from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
-from kubevip._contract.calls import Feed
+from kubevip._contract.calls import Feed, ignore_event
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.places import Place, Problem, Severity
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.usable import why_unusable_backends
+from kubevip.status import list_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -55,7 +56,8 @@ class Sources:
     change. `judge_text(known, desired, before)` returns the errors, else the warnings, of a text that comes after the
     snapshots `known` and would replace `before`; it is called in any thread. `loaded` has the files that were read
     before the start, by source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no
-    source has to publish its file again. `backends_file` keeps the backends that sources give.
+    source has to publish its file again. `backends_file` keeps the backends that sources give. `notify` is that of the
+    observers.
     """
 
     def __init__(
@@ -69,7 +71,9 @@ class Sources:
         loaded: Mapping[str, Desired] | None = None,
         resolved: Resolved | None = None,
         backends_file: Path | None = None,
+        notify: Callable[..., None] = ignore_event,
     ) -> None:
+        self._notify = notify
         self.wanted: Latest[Resolved | None] = Latest(None)
         self.has_published = Event()
         self.reload = Latest(0)
@@ -209,6 +213,7 @@ class Sources:
         for problem in problems:
             logger.error("%s", problem)
         logger.error("%s is refused: the previous configuration stays in force", origin)
+        self._notify("configuration", f"a change was refused: {list_some(problems, 1) or origin}")
         self._count_verdict(name)
         self._report(*self._reported)
 
@@ -240,6 +245,7 @@ class Sources:
             if by_source[name].digest:  # a file that a person changed; objects of a cluster change all the time
                 digest = by_source[name].text_digest or by_source[name].digest  # as `status` shows it
                 logger.info("configuration in force source=%s digest=%s", name, digest)
+                self._notify("configuration", f"the configuration of source {name} is in force, with digest {digest}")
                 self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing
             else:
                 logger.debug("configuration in force source=%s", name)

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Tenure
     from kubevip._contract.toolbox.latest import Latest
+    from kubevip.status import HistoryRow
 
 
 @frozen(kw_only=True, eq=False)
@@ -165,6 +166,8 @@ class Host:
     """
     note_interruption: Callable[[Sequence[str], str], None] = lambda keys, effect: None
     """`note_interruption(keys, effect)`: `apply` has taken these keys, and clients notice; `kubevip reload` says so."""
+    history: Callable[[], Sequence[HistoryRow]] = tuple
+    """`history()` returns the records of `kubevip history`, the newest last; none while no observer keeps them."""
 
 
 @frozen(kw_only=True, eq=False)
@@ -202,12 +205,19 @@ class Event:
     withdrawn   vip
     health      vip, level ("good", "degraded", "failed")
     fit, unfit  group (one of its health checks begins to pass, or to fail)
-    fitness     group, fitness (0 to 100, for any cause; the message is the reason)
+    fitness     group, fitness (0 to 100, for any cause), reason, is_drained
+
+    The events failover, move (a planned one), unheld, member, configuration, command and daemon are for the history.
+    Their fields are those of `kubevip.status.HistoryRow`. Groups that move together share one event.
     """
 
     name: str
     message: str
     fields: Mapping[str, object] = field(factory=dict[str, object])
+
+
+def ignore_event(name: str, message: str, **fields: object) -> None:
+    """Do nothing with an event: the default where a part of the core has no observers."""
 
 
 @frozen(kw_only=True)

@@ -53,10 +53,13 @@ class Following:
     An election that gives leadership away in good order says until when no other node can lead, a reading of
     `anyio.current_time()`: the addresses may answer until the core withdraws them, which it does at once, one after the
     other. Otherwise all addresses fall silent first, and are withdrawn then.
+
+    `cause` says why `leader` got the group, if the election knows that on every node.
     """
 
     leader: str | None = None
     valid_until: float = field(default=-math.inf, eq=False)
+    cause: Cause | None = field(default=None, eq=False)
 
 
 Leadership = Leading | Following  #: A report of an election.

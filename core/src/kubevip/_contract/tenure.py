@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 
 FollowerT = TypeVar("FollowerT")
 
+_PLANNED_KINDS = frozenset(("first", "moved", "upgraded", "preferred", "balanced", "stopped", "drained"))
+
 
 @frozen(kw_only=True)
 class Cause:
     """Why this node leads: `why` is a few words for people ("n3 is silent"), `kind` one of `KINDS` for programs.
 
     `silent_since` and `stood_at` are readings of `anyio.current_time()`: when the leader before was last heard or said
-    goodbye, and when this node stood; None where there was none or it is not known.
+    goodbye, and when this node stood; None where there was none or it is not known. `may_be_fault`: the election cannot
+    distinguish this cause from a fault, such as a stop from a crash.
     """
 
     KINDS: ClassVar[tuple[str, ...]] = (
@@ -34,6 +37,7 @@ class Cause:
         "preferred",  # the group went back to a preferred node
         "balanced",  # this node held less than others
         "stopped",  # the holder stopped, or let the group go
+        "drained",  # the holder was drained
         "restarted",  # the holder's process was restarted
         "lost",  # the holder died, is silent, or was removed
         "unfit",  # the holder is unfit for the group, or for a part of it
@@ -46,6 +50,12 @@ class Cause:
     kind: str = "other"
     silent_since: float | None = None
     stood_at: float | None = None
+    may_be_fault: bool = False
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether an operator or the configuration caused the move, and no fault."""
+        return self.kind in _PLANNED_KINDS and not self.may_be_fault
 
 
 class Lease:

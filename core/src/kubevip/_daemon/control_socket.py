@@ -1,6 +1,7 @@
 """The server of the control socket: one JSON line a request, one JSON line an answer.
 
     {"target": {"kind": "election", "name": "raft"}, "verb": "add", "args": {...}}    target: null or absent = the core
+    {..., "user": "alice"}    optional: the person behind the client, for the log
     {"result": ...} or {"error": "text for people"}
 
 Root and the daemon's own user may speak; the kernel names the client's user. All resources of a client are bounded: the
@@ -37,6 +38,7 @@ BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
 IDLE_SECONDS = 10.0  # a connected client has so long to send its request, and to read the answer
 ANSWER_SECONDS = 60.0  # the longest that a request may take
 EXHAUSTED_SECONDS = 0.25  # pause after an accept that failed for want of descriptors or memory
+MAX_USER_LENGTH = 80
 
 _ROWS_AT_ONCE = 20
 _to_json = json.JSONEncoder(separators=(",", ":")).encode
@@ -46,16 +48,20 @@ _logger = logging.getLogger("kubevip.control")
 
 @frozen(kw_only=True)
 class Request:
-    """A client's request. `kind` and `name` name a provider instance; both None: the core itself."""
+    """A client's request. `kind` and `name` name a provider instance; both None: the core itself.
+
+    `user` is the name that the client gave, or else the user ID that the kernel reports.
+    """
 
     verb: str
     args: Mapping[str, object] = field(factory=dict[str, object])
     kind: str | None = None
     name: str | None = None
+    user: str = field(default="", eq=False)
 
 
-def parse_request(line: bytes) -> Request:
-    """Return the request of one line.
+def parse_request(line: bytes, uid: int = 0) -> Request:
+    """Return the request of one line, which a client with the user ID `uid` has sent.
 
     :raises ControlError: naming the fault of the request.
     """
@@ -69,11 +75,13 @@ def parse_request(line: bytes) -> Request:
     if given is not None and not isinstance(given, dict):
         raise ControlError(f"the request {verb!r} is refused: its args are no object")
     args = cast("dict[str, object]", given or {})  # JSON knows string keys only
+    named = message.get("user")
+    user = named[:MAX_USER_LENGTH] if isinstance(named, str) and named else f"uid {uid}"
     match message.get("target"):
         case None:
-            return Request(verb=verb, args=args)
+            return Request(verb=verb, args=args, user=user)
         case {"kind": str(kind), "name": str(name)}:
-            return Request(verb=verb, args=args, kind=kind, name=name)
+            return Request(verb=verb, args=args, kind=kind, name=name, user=user)
         case _:
             raise ControlError(f"the request {verb!r} is refused: its target is not {{kind, name}}")
 
@@ -196,7 +204,8 @@ async def _converse(
     answer_seconds: float,
 ) -> None:
     """Answer the requests of one client until it ends or breaks the rules."""
-    if not _may_speak(connection):
+    uid = _uid_of(connection)
+    if uid not in (0, os.geteuid()):
         await _send(
             connection, {"error": "only root and the daemon's own user may use the control socket"}, idle_seconds
         )
@@ -214,16 +223,16 @@ async def _converse(
                 await _send(connection, {"error": f"the request is refused: {exc}"}, idle_seconds)
                 return
             for line in requests:
-                await _send(connection, await _answered(line, answer, answer_seconds), idle_seconds)
+                await _send(connection, await _answered(line, uid, answer, answer_seconds), idle_seconds)
     except (TimeoutError, OSError):  # the client's own loss
         return
 
 
 async def _answered(
-    line: bytes, answer: Callable[[Request], Awaitable[object]], answer_seconds: float
+    line: bytes, uid: int, answer: Callable[[Request], Awaitable[object]], answer_seconds: float
 ) -> dict[str, object]:
     try:
-        request = parse_request(line)
+        request = parse_request(line, uid)
     except ControlError as exc:
         return {"error": str(exc)}
     try:
@@ -237,14 +246,14 @@ async def _answered(
         return {"error": f"{request.verb}: internal error; the daemon's log has it"}
 
 
-def _may_speak(connection: socket.socket) -> bool:
-    """Whether the process at the other end runs as root or as this one's user, by the kernel's word (unix(7))."""
+def _uid_of(connection: socket.socket) -> int:
+    """Return the user ID of the process at the other end, as the kernel reports it (unix(7))."""
     if sys.platform == "linux":
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
         _, uid, _ = struct.unpack("3i", credentials)
-        return uid in (0, os.geteuid())
+        return int(uid)
     else:
-        return True  # the mode of the file decides
+        return os.geteuid()  # the mode of the file decides
 
 
 async def _receive(connection: socket.socket) -> bytes:

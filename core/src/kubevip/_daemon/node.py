@@ -31,6 +31,9 @@ from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
+from kubevip._daemon.events.commands import CommandLog
+from kubevip._daemon.events.members import watch_members
+from kubevip._daemon.events.pauses import watch_pauses
 from kubevip._daemon.handover import FORMATS, read_handed_over
 from kubevip._daemon.identity import Identification
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
@@ -152,6 +155,7 @@ class _Node:
         self._rng = rng = Random(secrets.randbits(64))
         self._store = StatusStore(node=self._name, instance=options.instance)
         files = {it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE}
+        self._observers = Observers()
         self._sources = Sources(
             loaded.base,
             registry,
@@ -161,8 +165,9 @@ class _Node:
             loaded=files,
             resolved=first,
             backends_file=options.state_dir / "given-backends.json",
+            notify=self._observers.notify,
         )
-        self._observers, self._real_time = Observers(), RealTime()
+        self._real_time = RealTime()
         self._backend_drain = BackendDrain(options.state_dir)
         host = Host(
             node_name=self._name,
@@ -179,6 +184,7 @@ class _Node:
             machine=read_machine,
             status=self._status_from_thread,
             drained_backends=self._backend_drain.drained,
+            history=self._observers.history,
         )
         handed_over = read_handed_over(os.environ)
         self._is_upgraded = bool(handed_over)
@@ -197,8 +203,9 @@ class _Node:
         requests = Requests(
             self._reconciler, self._sources, self._store, self._status_from_thread, self._upgrades, self._backend_drain
         )
+        commands = CommandLog(requests.answer, self._observers)
         async with (
-            control.serve(self._options.state_dir / "control.sock", requests.answer),
+            control.serve(self._options.state_dir / "control.sock", commands.answer),
             create_task_group() as tg,
         ):
             if self._is_large:
@@ -208,6 +215,9 @@ class _Node:
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
+            tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
+            tg.start_soon(watch_pauses, self._observers)
+            tg.start_soon(watch_members, self._reconciler, self._observers)
             tg.start_soon(self._count_unread_sources)
             tg.start_soon(self._garbage.keep_settling)
             tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)

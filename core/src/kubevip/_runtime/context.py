@@ -11,14 +11,19 @@ from attrs import Factory, field, frozen
 
 from kubevip._contract.calls import Event
 from kubevip._runtime.interruptions import Interruptions
+from kubevip._runtime.leadership.failovers import FailoverLog
 from kubevip._runtime.leadership.stalls import StallWatch
 from kubevip._runtime.unheld_groups import UnheldGroupsLog
 from kubevip._runtime.work_queue import WorkQueue
+from kubevip.abc import SupportsHistory
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from kubevip._contract.calls import Handover
     from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches
+    from kubevip.status import HistoryRow
 
 logger = logging.getLogger("kubevip.observe")
 
@@ -36,6 +41,10 @@ class Observers:
             await sleep_forever()
         finally:
             self._observers.pop(name, None)
+
+    def history(self) -> Sequence[HistoryRow]:
+        """Return the records of the observer that keeps the history; none if no such observer is open."""
+        return next((it.history() for it in self._observers.values() if isinstance(it, SupportsHistory)), ())
 
     def notify(self, name: str, message: str, **fields: object) -> None:
         """Send an event to all observers; log and ignore their exceptions."""
@@ -59,7 +68,12 @@ class Context:
     """Seeded in tests."""
     queue: WorkQueue = field(factory=WorkQueue)
     unheld_groups: UnheldGroupsLog = field(
-        default=Factory(lambda self: UnheldGroupsLog(self.store.addresses, self.store.node), takes_self=True)
+        default=Factory(
+            lambda self: UnheldGroupsLog(self.store.addresses, self.store.node, self.observers.notify), takes_self=True
+        )
+    )
+    failovers: FailoverLog = field(
+        default=Factory(lambda self: FailoverLog(self.store.node, self.observers.notify), takes_self=True)
     )
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
     """The previous version's handover to each instance, by kind and name, until that instance is open."""

@@ -153,6 +153,7 @@ class Reconciler:
 
         async with self._takeovers.running(), create_task_group() as tg:
             tg.start_soon(self._context.unheld_groups.run)
+            tg.start_soon(self._context.failovers.run)
             tg.start_soon(self._context.stalls.run, self._context.store.changes)
             tg.start_soon(self._follow_drained_backends)
             try:

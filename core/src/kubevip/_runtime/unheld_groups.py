@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, current_time, move_on_at, sleep
 from attrs import define, frozen
 
+from kubevip._contract.calls import ignore_event
 from kubevip.status import list_some
 
 if TYPE_CHECKING:
@@ -70,10 +71,19 @@ class Outcome:
 
 
 class UnheldGroupsLog:
-    """Follows the holder of each group, and logs while `run` runs; `addresses_of` returns each group's addresses."""
+    """Follows the holder of each group, and logs while `run` runs.
 
-    def __init__(self, addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]], node: str = "") -> None:
+    `addresses_of` returns each group's addresses; `notify` is that of the observers.
+    """
+
+    def __init__(
+        self,
+        addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]],
+        node: str = "",
+        notify: Callable[..., None] = ignore_event,
+    ) -> None:
         self._addresses_of, self._node = addresses_of, node
+        self._notify = notify
         self._open: dict[str, _UnheldGroup] = {}
         self._over: defaultdict[Outcome, list[str]] = defaultdict(list)
         self._changed = Event()
@@ -115,7 +125,9 @@ class UnheldGroupsLog:
                 addresses = await self._addresses_of()
                 for outcome, groups in due:
                     level = logging.INFO if outcome.seconds is not None else logging.WARNING
-                    logger.log(level, "%s", describe(outcome, groups, addresses, self._node))
+                    message = describe(outcome, groups, addresses, self._node)
+                    logger.log(level, "%s", message)
+                    self._notify("unheld", message, groups=tuple(groups), holder=outcome.holder)
 
     def _take_due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
         """Yield the outcomes that are due for the log, each with its groups."""

@@ -311,6 +311,7 @@ class VirtualIPTask:
             self._fitness.raised(self._part)
         self._last_raised_in = tenure
         self._campaign.flush_reports()
+        self._context.failovers.note_address(tenure.group, outage.parts if outage is not None else ())
         logger.log(
             self._log_level,
             "announced vip=%s address=%s group=%s term=%d",

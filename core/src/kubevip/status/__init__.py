@@ -5,6 +5,7 @@ the status page and the probes all show `problems_of`; none of them decides by i
 imported, so that a readiness probe starts quickly.
 """
 
+from kubevip.status._history import HistoryRow
 from kubevip.status._json import read_row, read_status, row_to_json
 from kubevip.status._problems import ProblemKind, problems_of
 from kubevip.status._reading import items, number, part, rows, text
@@ -29,11 +30,11 @@ from kubevip.status._rows import (
     Status,
     VipRow,
 )  # fmt: skip
-from kubevip.status._words import date, list_some, printable
+from kubevip.status._words import aligned, date, list_some, printable
 
 __all__ = [
-    "BackendRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "ListenerRow", "MemberRow",
-    "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow", "RouteRow",
-    "ServiceDetail", "ServiceRow", "Status", "VipRow", "date", "items", "list_some", "number", "part", "printable",
-    "problems_of", "read_row", "read_status", "row_to_json", "rows", "text",
+    "BackendRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "HistoryRow", "ListenerRow",
+    "MemberRow", "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow",
+    "RouteRow", "ServiceDetail", "ServiceRow", "Status", "VipRow", "aligned", "date", "items", "list_some", "number",
+    "part", "printable", "problems_of", "read_row", "read_status", "row_to_json", "rows", "text",
 ]  # fmt: skip

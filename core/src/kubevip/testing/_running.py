@@ -141,6 +141,7 @@ async def running_app(
         PluginRegistry([load_plugin(built_in()), plugin]),
         status=store.published,
         report=store.report_configuration,
+        notify=notified.notify,
     )
 
     def inside(kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:  # Any: the service is the plugin's
@@ -157,7 +158,10 @@ async def running_app(
         return status_of(store.snapshot(), services, since=followed.since, refused=followed.refused)
 
     host = evolve(
-        make_host(state_dir, node_name=node_name, seed=seed), config_digest=lambda: store.config_digest, status=status
+        make_host(state_dir, node_name=node_name, seed=seed),
+        config_digest=lambda: store.config_digest,
+        status=status,
+        history=notified.history,
     )
     reconciler = Reconciler(host, context, inside=inside)
     with plain_failures():

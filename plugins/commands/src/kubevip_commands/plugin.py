@@ -1,4 +1,7 @@
-"""Offers `check`, `plan`, `doctor`, `events`, `help` and `completion`. Each imports its modules when it runs."""
+"""Offers `check`, `plan`, `doctor`, `history`, `events`, `help` and `completion`, and the observer "history".
+
+Each imports its modules when it runs.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +9,18 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Command, __version__, hookimpl
+from attrs import frozen
+
+from kubevip import Command, Provider, __version__, hookimpl
 from kubevip.errors import ConfigError
 
 if TYPE_CHECKING:
     import argparse
     from collections.abc import Iterable
+    from contextlib import AbstractAsyncContextManager
 
+    from kubevip import Host, ObserverProvider
+    from kubevip.abc import Observer
     from kubevip.control import Client
 
 
@@ -62,14 +70,40 @@ def _doctor(parsed: argparse.Namespace, client: Client) -> int:
     return status
 
 
+def _add_history_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("group", nargs="?", metavar="GROUP", help="default: all groups")
+    parser.add_argument(
+        "--since", type=_parse_since, default=0.0, metavar="WHEN", help="an age (12h, 3d) or a time (2026-11-22 03:00)"
+    )
+    parser.add_argument("--json", action="store_true", help="as one JSON object on each line")
+
+
+def _parse_since(text: str) -> float:
+    from kubevip_commands._history.command import parse_since
+
+    return parse_since(text)
+
+
+def _print_history(parsed: argparse.Namespace, client: Client) -> int:
+    from kubevip_commands._history.command import print_history
+
+    print_history(client.path.parent, parsed.group, parsed.since, as_json=parsed.json)
+    return 0
+
+
 def _add_group(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("group", nargs="?", metavar="GROUP", help="default: all groups")
+    parser.add_argument("--history", action="store_true", help="print each new record of the history instead")
 
 
 def _print_events(parsed: argparse.Namespace, client: Client) -> int:
     from kubevip_commands._events import print_events
+    from kubevip_commands._history.command import follow_history
 
-    print_events(client.path, parsed.group)
+    if parsed.history:
+        follow_history(client.path.parent, parsed.group)
+    else:
+        print_events(client.path, parsed.group)
     return 0
 
 
@@ -105,8 +139,36 @@ def kubevip_commands() -> Iterable[Command]:
         ("check", "print every problem of a configuration file", _add_files, _preview),
         ("plan", "print what this machine would do with a configuration file; changes nothing", _add_files, _preview),
         ("doctor", "examine this machine: what is wrong, what follows from it, and what to do", _add_file, _doctor),
+        ("history", "print the last failovers, changes and commands", _add_history_options, _print_history),
         ("events", "print each change of a group's holder, as one line of JSON", _add_group, _print_events),
         ("help", "show what a command takes", _add_topic, _print_manual),
         ("completion", "print what lets a shell complete commands and options", _add_shell, _print_completion),
     ):
         yield Command(name=name, summary=summary, configure=configure, run=run)
+
+
+@frozen(kw_only=True)
+class HistoryConfig:
+    """The history has nothing to configure."""
+
+
+def _open_history(config: HistoryConfig, host: Host) -> AbstractAsyncContextManager[Observer]:
+    from kubevip_commands._history.observer import open_history
+
+    return open_history(host)
+
+
+HISTORY = Provider(
+    name="history",
+    summary="Keep the last failovers, changes and commands in the state directory; always on",
+    config=HistoryConfig,
+    open=_open_history,
+    is_on_by_default=True,
+    claims=lambda config: "the history file",
+)
+
+
+@hookimpl
+def kubevip_observers() -> Iterable[ObserverProvider]:
+    """Provide the observer."""
+    yield HISTORY

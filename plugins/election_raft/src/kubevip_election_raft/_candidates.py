@@ -10,7 +10,7 @@ from itertools import islice
 
 from anyio import Event, current_time, move_on_after, sleep
 from anyio.lowlevel import checkpoint
-from attrs import define
+from attrs import define, evolve
 
 from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
@@ -29,6 +29,7 @@ _PHRASES = {
     "preferred": ("preferred",),
     "balanced": ("held less than others",),
     "stopped": ("stopped",),
+    "drained": ("was drained",),
     "restarted": ("was restarted", "reopened its election"),
     "lost": ("was removed", "was reinstalled", "died", "is silent"),
     "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk"),
@@ -85,6 +86,7 @@ class Candidate:
         following = Following(
             leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,
             valid_until=leaving.until + offset if leaving is not None else -math.inf,
+            cause=_read_cause(placement.why) if placement is not None else None,
         )
         if following != self._following:
             self._tenure, self._following = 0, following
@@ -115,13 +117,15 @@ class Candidate:
     def offer(self) -> Offer:
         """Return this member's offer for the group; the same object while the offer is unchanged."""
         placement, fitness = self.candidacy.placement, min(max(self.candidacy.fitness.value, 0), 100)
-        if self._offer is None or self._offer.fitness != fitness:
+        is_drained = self.candidacy.is_drained.value
+        if self._offer is None or self._offer.fitness != fitness or self._offer.is_drained != is_drained:
             self._offer = Offer(
                 group=self.candidacy.group,
                 fitness=fitness,
                 weight=placement.weight,
                 prefer=placement.prefer,
                 fail_back_seconds=placement.fail_back_seconds,
+                is_drained=is_drained,
             )
         return self._offer
 
@@ -137,8 +141,12 @@ class Candidate:
 def _cause_of(takeover: Takeover, offset: float) -> Cause:
     """Return the cause of a takeover in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if takeover.silent_since is None else takeover.silent_since + offset
-    kind = next((kind for kind, phrases in _PHRASES.items() if takeover.why.endswith(phrases)), "other")
-    return Cause(why=takeover.why, kind=kind, silent_since=silent_since, stood_at=takeover.stood_at + offset)
+    return evolve(_read_cause(takeover.why), silent_since=silent_since, stood_at=takeover.stood_at + offset)
+
+
+@lru_cache(maxsize=16)
+def _read_cause(why: str) -> Cause:
+    return Cause(why=why, kind=next((kind for kind, phrases in _PHRASES.items() if why.endswith(phrases)), "other"))
 
 
 class Candidates:

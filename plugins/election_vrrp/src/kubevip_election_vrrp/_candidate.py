@@ -180,7 +180,13 @@ class Candidate:
         if isinstance(before, Leading) and now < before.valid_until:
             term, cause, needs_probes = before.term, before.cause, True
         else:
-            cause = Cause(kind=takeover.kind, why=takeover.why, silent_since=takeover.silent_since, stood_at=now)
+            cause = Cause(
+                kind=takeover.kind,
+                why=takeover.why,
+                silent_since=takeover.silent_since,
+                stood_at=now,
+                may_be_fault=takeover.may_be_fault,
+            )
             term, needs_probes = next(_TERMS), takeover is not UPGRADED
         self._reported = Leading(
             term=term,

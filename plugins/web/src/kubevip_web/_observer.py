@@ -40,7 +40,7 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
     """
     token = partial(read_token, config.token_file)
     await to_thread.run_sync(token)
-    history = History(node=host.node_name, began_at=time())
+    history = History(node=host.node_name, began_at=time(), records=host.history)
     port = 0 if config.address.is_loopback else config.port
     site = Site(host.node_name, host.status, history, token, port)
     async with (

@@ -106,6 +106,7 @@ class GroupTask:
         self._store, self._observers, self._rng = context.store, context.observers, context.rng
         self._unheld_groups, self._queue, self._vips = context.unheld_groups, context.queue, vips
         self._stalls = context.stalls
+        self._failovers = context.failovers
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
@@ -156,6 +157,7 @@ class GroupTask:
         finally:
             self._report_changes()
             self._unheld_groups.forget(self._group.name)
+            self._failovers.forget(self._group.name)
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
 
@@ -233,7 +235,15 @@ class GroupTask:
 
     def _report_fitness(self, fitness: int) -> None:
         reason = self._state.fitness.reason
-        self._observers.notify("fitness", reason or "is well", group=self._group.name, fitness=fitness)
+        is_drained = self._state.fitness.is_drained.value
+        self._observers.notify(
+            "fitness",
+            reason or "is well",
+            group=self._group.name,
+            fitness=fitness,
+            reason=reason,
+            is_drained=is_drained,
+        )
         self._store.touch()
 
     def _why_not_standing(self) -> str:
@@ -242,9 +252,14 @@ class GroupTask:
             return ""
         if self._election.content.value is None:
             return f"election {self._group.election} was closed, to be opened again"
-        if self._state.fitness.value.value == 0:
-            return f"this node is unfit: {self._state.fitness.reason}"
-        return f"election {self._group.election} failed"
+        return self._why_unable() or f"election {self._group.election} failed"
+
+    def _why_unable(self) -> str:
+        """Say why this node can hold nothing of the group; "" if it can."""
+        fitness = self._state.fitness
+        if fitness.is_drained.value:
+            return "this node is drained"
+        return f"this node is unfit: {fitness.reason}" if fitness.value.value == 0 else ""
 
     def _note_leadership(self, now: Leadership) -> None:
         self._stalls.wake()  # not through the queue, which waits for a takeover that hangs
@@ -276,8 +291,12 @@ class GroupTask:
         self._store.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
-        """Pass the holder to `UnheldGroupsLog`, which logs a group without a holder, or a lost one."""
+        """Pass the holder to the logs of failovers and of groups without a holder."""
         holder = self._store.node if isinstance(now, Leading) else now.leader
+        if isinstance(before, Leading) and not self._state.fitness.is_drained.value:
+            self._failovers.note_loss(self._group.name, self._state.fitness.reason)
+        if holder is not None:
+            self._failovers.note_holder(self._group.name, holder, now.cause)
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
         self._unheld_groups.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
@@ -287,9 +306,7 @@ class GroupTask:
         if election is None:
             return f"election {self._group.election} is not open"
         reason = election.why_nobody_leads(self._group.name) if supports(election, SupportsReasons) else ""
-        if not reason and self._state.fitness.value.value == 0:
-            return f"this node is unfit: {self._state.fitness.reason}"
-        return reason
+        return reason or self._why_unable()
 
     @property
     def _log_level(self) -> int:

@@ -79,7 +79,11 @@ class Groups:
                 self.review_at(until)
             case Join():
                 self._writer.ask(
-                    Put(key=participant.key, value=write_value(self._node, participant.fitness), lease=lease)
+                    Put(
+                        key=participant.key,
+                        value=write_value(self._node, participant.fitness, is_drained=participant.is_drained),
+                        lease=lease,
+                    )
                 )
             case Leave(created=created):
                 self._writer.ask(Delete(key=participant.key, created=created))

@@ -8,6 +8,7 @@ from collections.abc import Callable, MutableMapping
 from anyio import current_time, sleep
 
 from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
+from kubevip_election_etcd._election.line import Candidate
 from kubevip_election_etcd._election.participant import Participant
 
 
@@ -25,7 +26,7 @@ class Reporter:
         self._lease: Lease | None = None  # the lease of the tenure that is reported now
         self._term, self._cause = 0, Cause(why="")
         self._leader: str | None = None
-        self._before = ""  # the group's last holder
+        self._before: Candidate | None = None  # the group's last holder, if that was another node
 
     def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
         """Report the group's leadership, if it has changed.
@@ -48,6 +49,8 @@ class Reporter:
             self._candidacy.report(now)
             return
         leader = first.node if first is not None and first != self._participant.mine else None
+        if leader is not None:
+            self._before = first
         if self._lease is not None or leader != self._leader:
             self._follow(leader)
 
@@ -70,15 +73,27 @@ class Reporter:
 
     def _begin(self, lease: Lease, created: int) -> None:
         """Begin a tenure. The revision of the key grows with each tenure of a group, on any node."""
-        group, participant = self._candidacy.group, self._participant
+        group = self._candidacy.group
         self._lease = lease
         self._term = self._last_terms[group] = max(self._last_terms.get(group, 0) + 1, created)
-        kind = "moved" if participant.move_to == participant.node else "lost" if self._before else "first"
-        self._cause = Cause(
-            why=f"{self._before} is gone" if kind == "lost" else kind, kind=kind, stood_at=current_time()
-        )
+        kind, why = self._find_cause()
+        self._cause = Cause(why=why, kind=kind, stood_at=current_time())
+        self._before = None
+
+    def _find_cause(self) -> tuple[str, str]:
+        """Return the kind and the words of the cause for which this node holds the group now."""
+        participant = self._participant
+        before = self._before
+        if participant.move_to == participant.node:
+            return "moved", "moved"
+        if before is None:
+            return ("returned", "its lease had run out") if self._cause.why else ("first", "first")
+        if before.is_drained:
+            return "drained", f"{before.node} was drained"
+        if participant.mine is not None and before.grade < participant.mine.grade:
+            return "unfit", f"{before.node} is unfit"
+        return "lost", f"{before.node} is gone"
 
     def _follow(self, leader: str | None, valid_until: float = -math.inf) -> None:
         self._lease, self._leader = None, leader
-        self._before = leader or self._before
         self._candidacy.report(Following(leader=leader, valid_until=valid_until))

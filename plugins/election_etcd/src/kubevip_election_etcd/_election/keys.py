@@ -1,7 +1,8 @@
 """The meaning of the keys in the store. `etcdctl elect PREFIX/GROUP` reads and writes the same ones.
 
-PREFIX/GROUP/LEASE is a candidate; its value is the node, and a space and its fitness unless that is 100. Of the keys of
-a group the one that was made first holds it. PREFIX/GROUP:move names the node that the group is to move to.
+PREFIX/GROUP/LEASE is a candidate; its value is the node, and a space and its fitness unless that is 100. A drained node
+writes the fitness as 00. Of the keys of a group the one that was made first holds it.
+PREFIX/GROUP:move names the node that the group is to move to.
 PREFIX/:drained has the backends that `kubevip backend` has drained.
 """
 
@@ -13,6 +14,9 @@ from attrs import frozen
 
 #: The fitness of a node that is fully fit; see `kubevip.abc.SupportsFitness`.
 WHOLE = 100
+
+#: The end of a drained node's value. Earlier releases read it as the fitness 0.
+DRAINED_SUFFIX = b" 00"
 
 _MOVE = ":move"
 
@@ -69,8 +73,10 @@ def lease_of(key: bytes) -> str:
     return key.rpartition(b"/")[2].decode(errors="replace")
 
 
-def write_value(node: str, fitness: int) -> bytes:
+def write_value(node: str, fitness: int, *, is_drained: bool = False) -> bytes:
     """Return the value of a candidate's key."""
+    if is_drained and not fitness:
+        return node.encode() + DRAINED_SUFFIX
     return (node if fitness >= WHOLE else f"{node} {fitness}").encode()
 
 

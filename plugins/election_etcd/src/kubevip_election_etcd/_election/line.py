@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from kubevip_election_etcd._client.values import KeyValue
-from kubevip_election_etcd._election.keys import read_value
+from kubevip_election_etcd._election.keys import DRAINED_SUFFIX, read_value
 
 #: A node that is less fit than this cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
 _HOLDS_ALL = 50
@@ -21,12 +21,14 @@ class Candidate:
     node: str
     fitness: int
     created: int
+    is_drained: bool = False
 
     @classmethod
     def of(cls, found: KeyValue) -> Candidate:
         """Read a candidate from its key."""
         node, fitness = read_value(found.value)
-        return cls(key=found.key, node=node, fitness=fitness, created=found.created)
+        is_drained = found.value.endswith(DRAINED_SUFFIX)
+        return cls(key=found.key, node=node, fitness=fitness, created=found.created, is_drained=is_drained)
 
     @property
     def grade(self) -> int:

@@ -69,6 +69,7 @@ class Participant:
     def __init__(self, node: str) -> None:
         self.line, self.move_to = Line(), ""
         self.key, self.fitness = b"", WHOLE
+        self.is_drained = False
         self.node = node
         self._placement: Placement | None = None
         self._stands_since = self._went_back_at = self._gave_away_at = -math.inf

@@ -110,7 +110,7 @@ class Elector:
         """Stand for a group until cancelled; the last to leave returns when the Lease is released, or in time."""
         mine = GroupReport(candidacy)
         cause = self._cause  # a group that comes later has not been without a holder since then
-        self._candidacies.add(mine, Cause(why=cause.why, kind=cause.kind) if cause is not None else None)
+        self._candidacies.add(mine, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
         self._resting.set(False)
         self._count.set(len(self._candidacies))
         fitness = candidacy.fitness.value
@@ -191,6 +191,7 @@ class Elector:
                 await self._carry_out(decision, now, known, due)
 
     def _decide(self, now: float) -> Decision:
+        self._transfer.is_drained = self._candidacies.is_drained
         return self._transfer.decide(
             self.candidate,
             now,
@@ -336,16 +337,25 @@ class Elector:
         if seen is None or seen.record is None or before is None:
             self._cause = Cause(why="first", kind="first", stood_at=stood_at)
             return
+        request = read_move_request(seen)
         if before == self._node:
             kind, why = ("restarted", "restarted") if seen.holder else ("returned", "nobody else took it")
         elif seen.holder:
             kind, why = "lost", f"{before} is silent"
-        elif read_move_request(seen).fitness is not None:
+        elif request.is_of_drain:
+            kind, why = "drained", f"{before} was drained"
+        elif request.fitness is not None:
             kind, why = "unfit", f"{before} is unfit"
+        elif request.to == self._node:  # by `kubevip move`, or by `failBack`
+            kind, why = "moved", f"{before} handed it over on request"
         else:
             kind, why = "stopped", f"{before} let go"
         self._cause = Cause(
-            why=why, kind=kind, silent_since=in_loop_time(seen.since, self._clock.now), stood_at=stood_at
+            why=why,
+            kind=kind,
+            silent_since=in_loop_time(seen.since, self._clock.now),
+            stood_at=stood_at,
+            may_be_fault=kind == "stopped",  # after a crash the keeper releases the Lease in the same way
         )
 
     def _note_return(self, now: float) -> None:

@@ -68,6 +68,11 @@ class Candidacies:
         return max(sum(min(it, WHOLE_FITNESS) for it in each) // len(each), SOME_FITNESS)
 
     @property
+    def is_drained(self) -> bool:
+        """Whether the node is drained for all groups."""
+        return all(report.candidacy.is_drained.value for report in self._candidacies)
+
+    @property
     def term(self) -> int | None:
         """The newest term that is reported now; None while nothing is held."""
         return max((report.term for report in self._candidacies if report.term is not None), default=None)

@@ -44,6 +44,9 @@ AGAIN_SECONDS = 0.3
 #: Written instead of a node's name when any node will do: no node is called so.
 _ANYBODY = re.compile(r"\*([0-9]{1,3})", re.ASCII)
 
+#: The request of a drained holder. Earlier releases read it as "*1", the request of an unfit holder.
+_DRAINED = "*01"
+
 
 @frozen(kw_only=True)
 class MoveRequest:
@@ -55,6 +58,11 @@ class MoveRequest:
     to: str = ""
     successor: str = ""
     fitness: int | None = None
+
+    @property
+    def is_of_drain(self) -> bool:
+        """Whether the holder asks because it was drained."""
+        return self.to == _DRAINED
 
     @property
     def is_ready(self) -> bool:
@@ -77,6 +85,7 @@ class Transfer:
 
     def __init__(self, identity: str, node: str) -> None:
         self.to = ""
+        self.is_drained = False
         self._identity, self._node = identity, node
         self._request_seen, self._since = MoveRequest(), -math.inf
         self._wanted_since = math.inf
@@ -164,7 +173,7 @@ class Transfer:
             self._again_at = due
             return {}
         self._asked_at = now
-        return {TO: f"*{needed}", SUCCESSOR: None}
+        return {TO: _DRAINED if self.is_drained and needed == SOME_FITNESS else f"*{needed}", SUCCESSOR: None}
 
     def _change_of_successor(
         self,

@@ -94,6 +94,7 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
         if not args.yes and _answer(own) != own:
             raise ElectionError("not confirmed; nothing was changed")
         aside = storage.replace(new, f"state.epoch-{count_of(saved.hard_state.epoch)}")
+    client.record_offline_command(f"kubevip raft recover --keep {','.join(keep)}")
     print(f"Epoch {count_of(new.hard_state.epoch)}; the old state is kept in {aside}. Start the daemon now.")
     return 0
 

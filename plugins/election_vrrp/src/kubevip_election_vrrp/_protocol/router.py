@@ -84,6 +84,7 @@ class Takeover:
     why: str
     silent_since: float | None = None
     vacant_until: float = -math.inf
+    may_be_fault: bool = False
 
 
 _FIRST, UPGRADED = Takeover(kind="first", why="first"), Takeover(kind="upgraded", why="upgraded")
@@ -189,7 +190,11 @@ class Router:
         before = OWNER if self.holder is None else self.holder.priority
         self.holder = None
         self.takeover = Takeover(
-            kind="stopped", why=f"{advert.sender} gave it up", silent_since=now, vacant_until=self._vacant_until(advert)
+            kind="stopped",
+            why=f"{advert.sender} gave it up",
+            silent_since=now,
+            vacant_until=self._vacant_until(advert),
+            may_be_fault=True,  # a stop, a drain, a crash and a failed check all send the same goodbye
         )
         self.due = now + self._skew(advert.interval_seconds)
         if not self.rank.is_fit and before >= self.rank.priority:
@@ -213,7 +218,11 @@ class Router:
         is_worse = self.rank.is_fit and advert.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
         if self._fail_back is not None and now >= self._better_since + self._fail_back:  # the timer runs on
-            self.holder, self.takeover = advert, Takeover(kind="preferred", why=f"{advert.sender} has a lower priority")
+            is_lowered = advert.priority < min(self.other_priorities or (OWNER,))  # perhaps by a failed check
+            self.holder = advert
+            self.takeover = Takeover(
+                kind="preferred", why=f"{advert.sender} has a lower priority", may_be_fault=is_lowered
+            )
         else:
             self._follow(advert, now)
 

@@ -1,24 +1,22 @@
-"""Remembers the takeovers since this process started, and samples of the open connections."""
+"""The past that the page shows: the failovers of the node's history, and samples of the open connections."""
 
 from __future__ import annotations
 
-from collections import deque
 from itertools import islice
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
-from attrs import define, evolve, field, frozen
+from attrs import define, field, frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from kubevip import Event
-    from kubevip.status import Status
+    from kubevip.status import HistoryRow, Status
 
 MOST_TAKEOVERS = 200
 MOST_SAMPLES = 120
 MOST_GROUPS = 10_000
 MOST_LISTENERS = 1000  # further listeners have no samples of their own
-TOGETHER_SECONDS = 2.0  # groups that one node takes within this time, for one reason, are one takeover
 NAMED = 3  # groups of a takeover that are remembered by name
 
 
@@ -36,6 +34,18 @@ class Takeover:
     groups: tuple[str, ...] = ()
     count: int = 1
     outage_ms: tuple[float, ...] = ()
+
+    @classmethod
+    def of(cls, record: HistoryRow) -> Takeover:
+        """Return the takeover that a record of the history describes."""
+        return cls(
+            at=record.time,
+            holder=record.holder or "",
+            why=record.why or "",
+            groups=record.groups[:NAMED],
+            count=len(record.groups),
+            outage_ms=record.outage_ms,
+        )
 
     @property
     def total_ms(self) -> float | None:
@@ -88,37 +98,34 @@ class Past:
 
 @define(eq=False)
 class History:
-    """Receives events, and keeps a bounded history."""
+    """Follows the holders by events; `records` returns the node's history, as `Host.history` does."""
 
     node: str
     began_at: float
+    records: Callable[[], Sequence[HistoryRow]] = tuple
     connections: Samples = field(factory=Samples)
-    _takeovers: deque[Takeover] = field(factory=lambda: deque[Takeover](maxlen=MOST_TAKEOVERS), init=False)
     _led: dict[str, Led] = field(factory=dict[str, Led], init=False)
 
     def notify(self, event: Event, now: float) -> None:
         """Record an event that happened at `now`."""
         group = str(event.fields.get("group", ""))
-        match event.name:
-            case "leading":
-                self._follow(group, self.node, now, str(event.fields.get("why", "")))
-            case "following" if leader := event.fields.get("leader"):
-                self._follow(group, str(leader), now, "")
-            case "announced" if parts := cast("tuple[float, ...]", event.fields.get("outage_ms", ())):
-                self._note_outage(group, parts)
-            case _:
-                pass
+        if event.name == "leading":
+            self._follow(group, self.node, now)
+        elif event.name == "following" and (leader := event.fields.get("leader")):
+            self._follow(group, str(leader), now)
 
     def past(self) -> Past:
         """Return the current history."""
+        records = self.records()
+        moves = [it for it in records if it.kind in ("failover", "move")][-MOST_TAKEOVERS:]
         return Past(
-            began_at=self.began_at,
-            takeovers=tuple(self._takeovers),
+            began_at=min(self.began_at, records[0].time) if records else self.began_at,
+            takeovers=tuple(map(Takeover.of, moves)),
             led=dict(self._led),
             connections=self.connections,
         )
 
-    def _follow(self, group: str, holder: str, now: float, why: str) -> None:
+    def _follow(self, group: str, holder: str, now: float) -> None:
         before = self._led.get(group)
         if before is not None and before.holder == holder:
             return
@@ -127,21 +134,6 @@ class History:
         if before is None and len(self._led) == MOST_GROUPS:
             del self._led[next(iter(self._led))]
         self._led[group] = Led(holder=holder, since=now, is_older=is_older)
-        if is_older:
-            return
-        last = self._takeovers[-1] if self._takeovers else None
-        if last is not None and (last.holder, last.why) == (holder, why) and now - last.at < TOGETHER_SECONDS:
-            self._takeovers[-1] = evolve(last, groups=(*last.groups, group)[:NAMED], count=last.count + 1)
-        else:
-            self._takeovers.append(Takeover(at=now, holder=holder, why=why, groups=(group,)))
-
-    def _note_outage(self, group: str, parts: tuple[float, ...]) -> None:
-        """Add to the takeover of a group how long an address waited, unless another address waited longer."""
-        for place, it in reversed(tuple(enumerate(self._takeovers))):
-            if it.holder == self.node and (group in it.groups or it.count > NAMED):
-                if sum(parts) > (it.total_ms or 0):
-                    self._takeovers[place] = evolve(it, outage_ms=parts)
-                return
 
 
 def counted(takeovers: tuple[Takeover, ...], now: float, *, periods: int, seconds: float) -> list[int]:

@@ -299,7 +299,7 @@ class Placer:
                 self.look_at = min(self.look_at, due)
                 return None
             self._moved_unfit_at[group] = now
-            why = "cannot hold all of it" if mine else "is unfit"
+            why = "cannot hold all of it" if mine else "was drained" if holder.offers[group].is_drained else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
         # Skip overloaded members: the holder serves as much as they could.
         held_offer = holder.offers[group]

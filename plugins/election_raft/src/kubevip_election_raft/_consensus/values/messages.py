@@ -145,6 +145,7 @@ class Offer:
     `prefer`: names of members, best first. `fail_back_seconds`: how long a preferred member must be there before the
     group returns to it; None for never. `weight`: how much of a load the group is, beside others. `spent`: it was
     placed here by this grant, which was given back since: only a new decision makes this process hold it.
+    `is_drained`: the fitness is 0 on purpose; that changes only the reason that a move gets.
     """
 
     group: str = field(metadata=KEY)
@@ -153,6 +154,7 @@ class Offer:
     prefer: tuple[str, ...] = ()
     fail_back_seconds: float | None = None
     spent: Grant | None = None
+    is_drained: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)

@@ -1,0 +1,174 @@
+"""Logs each change of a holder with its cause and its outage, and passes it to the observers.
+
+Groups that move together share one line. The new holder writes it when its addresses are up, because only then it
+knows the outage. An unplanned failover is a warning there; on the other nodes it is information.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import Event, sleep
+from attrs import define
+
+from kubevip._contract.tenure import Cause
+from kubevip.status import list_some
+from kubevip.status._words import millis
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+logger = logging.getLogger("kubevip.failover")
+
+#: A failover is over when no group or address has moved for so long. One that goes on is logged after so many waits.
+QUIET_SECONDS = 0.15
+MAX_WAITS = 20
+
+_FIRST = Cause(why="first", kind="first")
+
+#: The reasons for the causes whose `why` is only their kind.
+_REASONS = {
+    "first": "the group had no holder",
+    "moved": "an operator ran `kubevip move`",
+    "preferred": "the configuration prefers {holder}",
+}
+
+
+class Failover(NamedTuple):
+    """A change of the holder. `previous` and `cause` are None if this node does not know them.
+
+    `own_fault` is the reason why this node was less fit, if it is the previous holder.
+    """
+
+    previous: str | None
+    holder: str
+    cause: Cause | None
+    own_fault: str = ""
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the cause is known to be no fault."""
+        return self.cause is not None and self.cause.is_planned
+
+
+@define(kw_only=True, eq=False)
+class _Batch:
+    """The groups of one failover; `outage_ms` has the parts of the longest outage of their addresses."""
+
+    time: float
+    groups: dict[str, None]
+    outage_ms: tuple[float, ...] = ()
+
+
+class FailoverLog:
+    """Follows the holder of each group, and logs while `run` runs; `notify` is that of the observers."""
+
+    def __init__(self, node: str, notify: Callable[..., None]) -> None:
+        self._node = node
+        self._notify = notify
+        self._holders: dict[str, str] = {}
+        self._own_faults: dict[str, str] = {}
+        self._batches: dict[Failover, _Batch] = {}
+        self._taken: dict[str, _Batch] = {}  # the groups that this node has taken
+        self._not_up: set[str] = set()  # those of them that have no address up yet
+        self._changed = Event()
+
+    def note_loss(self, group: str, own_fault: str) -> None:
+        """Note that this node no longer holds `group`; `own_fault` is the reason why it is less fit, if any."""
+        self._own_faults[group] = own_fault
+        self._not_up.discard(group)
+
+    def note_holder(self, group: str, holder: str, cause: Cause | None) -> None:
+        """Note the holder of `group`, when an election names it."""
+        previous = self._holders.get(group)
+        self._holders[group] = holder
+        own_fault = self._own_faults.pop(group, "")
+        if holder != self._node and previous in (None, holder):
+            return
+        if cause is None and previous == holder:  # `UnheldGroupsLog` says all that is known
+            return
+        if cause is None and previous is None:
+            cause = _FIRST
+        if cause is not None and cause.kind == "upgraded":
+            return
+        without_times = cause and Cause(why=cause.why, kind=cause.kind, may_be_fault=cause.may_be_fault)
+        failover = Failover(previous, holder, without_times, own_fault)
+        if failover in self._batches and group in self._batches[failover].groups:  # the group goes back and forth
+            self._write()
+        now = time.time()  # noqa: TID251 -- shown to people, decides nothing
+        batch = self._batches.setdefault(failover, _Batch(time=now, groups={}))
+        batch.groups[group] = None
+        if holder == self._node:
+            self._taken[group] = batch
+            self._not_up.add(group)
+        self._changed.set()
+
+    def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
+        """Note that an address of `group` is up on this node, after an outage with these parts."""
+        if (batch := self._taken.get(group)) is not None:
+            batch.outage_ms = max(batch.outage_ms, outage_ms, key=sum)
+            self._not_up.discard(group)
+            self._changed.set()
+
+    def forget(self, group: str) -> None:
+        """Forget a group that is no longer configured."""
+        self._holders.pop(group, None)
+        self._own_faults.pop(group, None)
+
+    async def run(self) -> None:
+        """Log each failover when it is over, until cancelled; the last one is logged at the end."""
+        try:
+            while True:
+                await self._changed.wait()
+                for _ in range(MAX_WAITS):
+                    self._changed = Event()
+                    await sleep(QUIET_SECONDS)
+                    if not self._changed.is_set() and not self._not_up:
+                        break
+                self._write()
+        finally:
+            self._write()
+
+    def _write(self) -> None:
+        for failover, batch in self._batches.items():
+            groups = tuple(batch.groups)
+            message = describe(failover, groups, batch.outage_ms)
+            is_warning = failover.holder == self._node and not failover.is_planned
+            label = "planned move" if failover.is_planned else "failover"
+            logger.log(logging.WARNING if is_warning else logging.INFO, "%s: %s", label, message)
+            self._notify(
+                "move" if failover.is_planned else "failover",
+                message,
+                time=batch.time,
+                groups=groups,
+                previous=failover.previous,
+                holder=failover.holder,
+                cause=failover.cause and failover.cause.kind,
+                why=failover.cause and failover.cause.why,
+                outage_ms=tuple(round(part, 1) for part in batch.outage_ms),
+            )
+        self._batches.clear()
+        self._taken.clear()
+        self._not_up.clear()
+
+
+def describe(failover: Failover, groups: Sequence[str], outage_ms: Sequence[float]) -> str:
+    """Return the line for a failover: "group web moved from n1 to n3, because n1 is silent; outage 190 ms"."""
+    previous, holder, cause, own_fault = failover
+    line = f"group {groups[0]}" if len(groups) == 1 else f"groups {list_some(groups)}"
+    if previous is None:
+        line += f" went to {holder}"
+    elif previous == holder:
+        line += f" came back to {holder}"
+    else:
+        line += f" moved from {previous} to {holder}"
+    if cause is not None and cause.why:
+        is_only_kind = cause.kind in _REASONS and cause.why == cause.kind
+        line += f", because {_REASONS[cause.kind].format(holder=holder) if is_only_kind else cause.why}"
+    if own_fault:
+        line += f" ({own_fault})"
+    if outage_ms:
+        line += f"; outage {millis(sum(outage_ms))}"
+    return line

@@ -1,0 +1,110 @@
+"""`kubevip history` prints the records of the history file. It needs no running daemon."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip import Duration, Section, structure
+from kubevip.errors import ConfigError, KubevipError, NotPermittedError
+from kubevip.status import aligned, printable
+from kubevip_commands._history.file import FILE_NAME, read_records, write_json
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from kubevip.status import HistoryRow
+
+DAY_SECONDS = 86400
+POLL_SECONDS = 0.2
+
+
+@frozen
+class _Age:
+    age: Duration
+
+
+def parse_since(text: str) -> float:
+    """Return the wall-clock time that `--since` names: an age such as "12h" or "3d", or a time in ISO 8601.
+
+    :raises argparse.ArgumentTypeError: for any other text.
+    """
+    now = time.time()  # noqa: TID251 -- records have wall-clock times
+    try:
+        if text.endswith("d") and text[:-1].isdecimal():
+            return now - int(text[:-1]) * DAY_SECONDS
+        if text.endswith(("s", "m", "h")):
+            return now - structure(Section(provider="", data={"age": text}), _Age).age
+        return datetime.fromisoformat(text).timestamp()
+    except (ConfigError, ValueError, OverflowError):
+        raise argparse.ArgumentTypeError(
+            f"expected an age like 30m, 12h or 3d, or a time like '2026-11-22 03:00', got {text[:60]!r}"
+        ) from None
+
+
+def select(records: Iterable[HistoryRow], group: str | None, since: float) -> list[HistoryRow]:
+    """Return the matching records by time. A record without groups concerns every group."""
+    found = (it for it in records if it.time >= since and (group is None or group in it.groups or not it.groups))
+    return sorted(found, key=lambda it: it.time)
+
+
+def print_history(state_dir: Path, group: str | None, since: float, *, as_json: bool) -> None:
+    """Print the matching records, the newest last.
+
+    :raises KubevipError: when there is no history, or it cannot be read.
+    """
+    records = _read(state_dir)
+    if not records:
+        raise KubevipError(
+            f"there is no history in {state_dir}; if the daemon runs with --instance or --state-dir, add that option"
+        )
+    if group is not None and not any(group in it.groups for it in records):
+        print(f"kubevip: no record names the group {group!r}", file=sys.stderr)
+    selected = select(records, group, since)
+    for line in map(write_json, selected) if as_json else render(selected):
+        print(line)
+
+
+def follow_history(state_dir: Path, group: str | None) -> None:
+    """Print each new record as JSON, until interrupted or until nobody reads them."""
+    path = state_dir / FILE_NAME
+    known = set(_read(state_dir))
+    modified_at = 0
+    while True:
+        time.sleep(POLL_SECONDS)  # noqa: TID251 -- there is no event loop here
+        if not path.exists() or path.stat().st_mtime_ns == modified_at:
+            continue
+        modified_at = path.stat().st_mtime_ns
+        records = _read(state_dir)
+        for record in select((it for it in records if it not in known), group, 0.0):
+            print(write_json(record), flush=True)
+        known = set(records)
+
+
+def render(records: Sequence[HistoryRow]) -> list[str]:
+    """Return the table, with times in this machine's time zone."""
+    rows = [(_write_time(it.time), printable(it.kind), printable(it.message)) for it in records]
+    return aligned([(f"TIME ({time.strftime('%Z')})", "KIND", "WHAT"), *rows])
+
+
+def _write_time(seconds: float) -> str:
+    try:
+        return datetime.fromtimestamp(seconds).isoformat(" ", "milliseconds")
+    except (OverflowError, ValueError, OSError):  # a year that the calendar does not have
+        return "?"
+
+
+def _read(state_dir: Path) -> list[HistoryRow]:
+    path = state_dir / FILE_NAME
+    try:
+        return read_records(path)
+    except PermissionError as error:
+        raise NotPermittedError(f"{path}: {error.strerror}; run as root or as the daemon's user") from None
+    except OSError as error:
+        raise KubevipError(f"{path}: {error.strerror}") from None

@@ -1,0 +1,142 @@
+"""The observer "history": turns events into records, and writes them in a thread, so no failover waits for the disk."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import anyio
+from anyio import CapacityLimiter, create_task_group, move_on_after, sleep, to_thread
+
+from kubevip import __version__, in_background
+from kubevip.status import HistoryRow, list_some, number, read_row, text
+from kubevip_commands._history.file import FILE_NAME, MAX_RECORDS, HistoryFile, read_records
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Sequence
+
+    from kubevip import Event, Host
+
+logger = logging.getLogger("kubevip.history")
+
+#: Events are collected for so long, then written together.
+GATHER_SECONDS = 0.1
+
+#: The pause after a write that failed, and how long a stop waits for the disk.
+RETRY_SECONDS = 10.0
+CLOSE_SECONDS = 0.5
+
+#: From this fitness on a node serves all of a group; see `kubevip.abc.SupportsFitness`.
+FULL_FITNESS = 50
+
+#: The events that are records as they are.
+_RECORDED = frozenset(("failover", "move", "unheld", "member", "configuration", "command", "daemon"))
+
+
+@asynccontextmanager
+async def open_history(host: Host) -> AsyncGenerator[History]:
+    """Record events while the body runs. A file that cannot be read or written is logged, and harms nothing else."""
+    history = History(host.node_name, HistoryFile(host.state_dir / FILE_NAME))
+    history.add("daemon", f"kubevip {__version__} started on {host.node_name}")
+    async with create_task_group() as tg:
+        tg.start_soon(history.run)
+        try:
+            yield history
+        finally:
+            tg.cancel_scope.cancel()
+            history.add("daemon", f"kubevip stopped on {host.node_name}")
+            with move_on_after(CLOSE_SECONDS, shield=True):
+                await history.save()
+
+
+class History:
+    """The records of this node; see `kubevip.abc.SupportsHistory`."""
+
+    def __init__(self, node: str, file: HistoryFile) -> None:
+        self._node = node
+        self._file = file
+        self._records = deque[HistoryRow](maxlen=MAX_RECORDS)
+        self._unsaved = deque[HistoryRow](maxlen=MAX_RECORDS)
+        self._health: dict[tuple[str, str], tuple[float, list[str]]] = {}  # by state and reason: since when, groups
+        self._unwell: set[str] = set()
+        self._changed = anyio.Event()
+        self._thread = CapacityLimiter(1)
+        self._has_failed = False
+
+    def history(self) -> Sequence[HistoryRow]:
+        """Return the records, the newest last."""
+        return tuple(self._records)
+
+    def notify(self, event: Event) -> None:
+        """Record `event`, if it belongs to the history."""
+        if event.name in _RECORDED:
+            self.add(event.name, event.message, **event.fields)
+        elif event.name == "fitness":
+            self._note_fitness(event)
+
+    def add(self, kind: str, message: str, **fields: object) -> None:
+        """Add a record with the fields of `HistoryRow`."""
+        record = read_row(HistoryRow, {"time": _now(), **fields, "kind": kind, "message": message})
+        record = record._replace(time=round(record.time, 3))
+        self._records.append(record)
+        self._unsaved.append(record)
+        self._changed.set()
+
+    def _note_fitness(self, event: Event) -> None:
+        """Collect the groups for which this node's health changes in the same way; one fault may hit thousands."""
+        group = text(event.fields, "group")
+        fitness = number(event.fields, "fitness") or 0
+        if fitness < FULL_FITNESS:
+            self._unwell.add(group)
+            state = "is less fit for" if fitness else "is unfit for"
+            reason = f": {event.fields['reason']}" if event.fields.get("reason") else ""
+            change = ("is drained, and avoids", "") if event.fields.get("is_drained") else (state, reason)
+        elif group in self._unwell:
+            self._unwell.remove(group)
+            change = ("can again hold", "")
+        else:
+            return
+        self._health.setdefault(change, (_now(), []))[1].append(group)
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Read the earlier records, then save each new one, until cancelled."""
+        with suppress(OSError):  # the first write reports it
+            earlier = await in_background(partial(read_records, self._file.path))
+            self._records = deque((*earlier, *self._records), maxlen=MAX_RECORDS)
+        while True:
+            await self._changed.wait()
+            await sleep(GATHER_SECONDS)
+            self._changed = anyio.Event()
+            await self.save()
+            if self._has_failed:
+                self._changed.set()
+                await sleep(RETRY_SECONDS)
+
+    async def save(self) -> None:
+        """Write the new records. After a failure they stay in memory, for the next try."""
+        for (state, reason), (since, groups) in self._health.items():
+            names = f"group{'s' if len(groups) > 1 else ''} {list_some(groups)}"
+            self.add("health", f"{self._node} {state} {names}{reason}", time=since, groups=groups)
+        self._health.clear()
+        records = tuple(self._unsaved)
+        if not records:
+            return
+        self._unsaved.clear()
+        try:
+            await to_thread.run_sync(self._file.append, records, limiter=self._thread, abandon_on_cancel=True)
+        except OSError as error:
+            self._unsaved = deque((*records, *self._unsaved), maxlen=MAX_RECORDS)
+            if not self._has_failed:
+                logger.warning("the history cannot be saved in %s: %s", self._file.path, error.strerror)
+            self._has_failed = True
+        else:
+            self._has_failed = False
+
+
+def _now() -> float:
+    return time.time()  # noqa: TID251 -- shown to people, decides nothing
