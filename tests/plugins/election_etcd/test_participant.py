@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import math
+from types import SimpleNamespace
 
-from kubevip import Placement
+import pytest
+
+from kubevip import Lease, Placement
 from kubevip_election_etcd._client.values import Deleted, KeyValue
-from kubevip_election_etcd._election.keys import Keys
+from kubevip_election_etcd._driver.reporter import Reporter
+from kubevip_election_etcd._election.keys import Keys, read_value, write_value
+from kubevip_election_etcd._election.line import Candidate
 from kubevip_election_etcd._election.participant import (
     GO_BACK_SECONDS,
     PREFERENCE_SECONDS,
