@@ -12,8 +12,10 @@ import ssl
 import threading  # noqa: TID251 -- servers beside clients that block
 from collections import Counter
 from contextlib import ExitStack, asynccontextmanager, suppress
+from functools import partial
 from importlib.util import find_spec
 from ipaddress import ip_network
+from itertools import product
 
 import anyio
 import pytest
@@ -23,7 +25,7 @@ from tests.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host
-from kubevip_dataplane.options import BackendTls
+from kubevip_dataplane.options import BackendTls, Certificate, FrontTls, WorkerTls
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import SUBNET, open_network
 from kubevip_proxy_envoy.plugin import ENVOY
@@ -76,11 +78,20 @@ class Site:
                     sock.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n")
                     self.streams.append(sock.dup())
                     return
+                if path == b"/large":
+                    sock.sendall(
+                        b"HTTP/1.1 200 x\r\nA: %b\r\nContent-Length: 1\r\n\r\n"
+                        % (b"a" * 50_000 + b"\r\nB: " + b"b" * 50_000)
+                        + b"x"
+                    )
+                    continue
                 if path == b"/health":
                     self.checks.append(head.lower())
-                body = {b"/health": self.health, b"/user": user or b"nobody"}.get(
-                    path, self.name.encode() + b" " + head.lower()
-                )
+                body = {
+                    b"/health": self.health,
+                    b"/user": user or b"nobody",
+                    b"/port": b"%d" % sock.getpeername()[1],
+                }.get(path, self.name.encode() + b" " + head.lower())
                 status = b"404" if path == b"/missing" else b"200"
                 sock.sendall(b"HTTP/1.1 %b x\r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body))
 
@@ -265,6 +276,11 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
             assert "api_key: 1" in rig.ask("/", "api_key: 1\r\n" + "A: b\r\n" * 110)
             assert rig.ask(line="GET {} HTTP/1.0").startswith("a get / http/1.1")
             assert rig.ask(line="LIST {} HTTP/1.1").startswith("a list / ")
+            for offer in ("TLS/1.2", "h2c", "web", "websockets", "x, y"):
+                assert rig.ask("/", f"Connection: Upgrade\r\nUpgrade: {offer}\r\n").startswith("a get / "), offer
+            for offer in ("WebSocket", "SPDY/3.1"):
+                rig.ask("/health", f"Connection: Upgrade\r\nUpgrade: {offer}\r\n")
+                assert f"upgrade: {offer.lower()}".encode() in a.checks.pop()
             seen = rig.ask("/", forged + "X_Forwarded_For: 198.51.100.7\r\nForwarded: for=198.51.100.7\r\n") + "\r\n"
             assert "x-forwarded-for: 127.0.0.1\r\n" in seen
             assert [it for it in ("198.51.100.7", "https", "forged") if it in seen] == []
@@ -351,5 +367,63 @@ def test_responses_are_counted_for_each_backend(provider, tmp_path):
             own = rig.reports[-1].backends[0].requests
             assert (own.by_class, sum(own.by_latency)) == ((0, 2, 0, 1, 0), 3)
             assert 0 < own.sum_seconds < 60
+
+    play(provider, tmp_path, act)
+
+
+@pytest.mark.process
+@every_http_proxy
+def test_keys_raise_the_header_limit_and_end_reuse(provider, tmp_path):
+    async def act(rig):
+        a, url = rig.site("a"), "/" + "u" * 100_000
+        async with rig.serve(a.backend):
+            await until_seen(rig.who, {"a": 12})
+            assert rig.ask(url) in ("414", "431", "")  # Envoy may reset the rest of the request
+            assert rig.ask("/large") == "502"
+            assert len({rig.ask("/port") for _ in range(4)}) == 1
+        async with rig.serve(a.backend, max_header_bytes=128 << 10, reuse_connections=False):
+            await until_seen(rig.who, {"a": 12})
+            assert rig.ask(url).startswith(f"a get {url} ")
+            assert rig.ask("/large") == "x"
+            assert len({rig.ask("/port") for _ in range(4)}) == 4
+
+    play(provider, tmp_path, act)
+
+
+@pytest.mark.process
+@every_proxy
+def test_backend_without_check_serves_beside_failed_ones(provider, tmp_path):
+    async def act(rig):
+        a, exempt = rig.site("a"), rig.site("exempt")
+        a.health = exempt.health = b"ill"
+        check = BackendCheck(type="http", path="/health", expect="fine", **QUICKLY)
+        async with rig.serve(a.backend, evolve(exempt.backend, is_checked=False), check=check):
+            await until_seen(rig.up, [False, True])
+            await until_seen(rig.who, {"exempt": 12})
+            assert exempt.checks == []
+
+    play(provider, tmp_path, act)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("provider", [*_OWN, _ENVOY])
+def test_rsa_and_ecdsa_certificates_of_a_name_both_serve(provider, tmp_path):
+    authority = Authority(tmp_path)
+    files = [authority.issue(name, is_rsa=is_rsa) for name in ("a.example", "b.example") for is_rsa in (False, True)]
+    tls = (FrontTls if provider is ENVOY else WorkerTls)(certificates=tuple(Certificate(cert_file=it) for it in files))
+
+    def ask(rig, name, cipher):
+        context = authority.client()
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers(cipher)
+        with suppress(OSError), socket.create_connection((rig.host, rig.port), 20) as plain:
+            with context.wrap_socket(plain, server_hostname=name) as sock:
+                sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+                return sock.recv(12)
+
+    async def act(rig):
+        async with rig.serve(rig.site("a").backend, tls=tls):
+            for name, key_type in product(("a.example", "b.example"), ("ECDSA", "RSA")):
+                await until_seen(partial(ask, rig, name, f"ECDHE-{key_type}-AES128-GCM-SHA256"), b"HTTP/1.1 200")
 
     play(provider, tmp_path, act)

@@ -27,6 +27,8 @@ from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import wait_until
 
 from kubevip import BackendCheck, Section, structure
+from kubevip.control import Client
+from kubevip.status import problems_of, read_status
 from kubevip.testing import free_port
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
@@ -88,6 +90,7 @@ def ask(connection, path="/", method="GET"):
 def running(example, folder):
     """Run an example on a host that has its backends' addresses as well; the body runs on that host."""
     text = (ROOT / "examples" / example).read_text().replace("192.168.", "10.77.").replace("/etc/kubevip", str(folder))
+    text = text.replace("/etc/letsencrypt", str(folder))
     (folder / example).write_text(yaml.safe_dump({**yaml.safe_load(text), "elections": {"single": {}}}))
     with open_network() as network:
         host = network.add_host("n1", SUBNET[70])
@@ -131,6 +134,41 @@ def test_clients_follow_patronis_primary(tmp_path):
             primary[0] = BACKENDS[1]
             until(lambda: is_cut(session), True)
             until(lambda: who(5000), {BACKENDS[1]})
+
+    sandbox.call(body)
+
+
+@pytest.mark.netns
+def test_challenges_reach_certbot_and_stray_ones_harm_nothing(tmp_path):
+    """The files are links into an archive, as certbot has them; a renewal points them to new files."""
+    name, challenge = "shop.example.org", "/.well-known/acme-challenge/token"
+    (live := tmp_path / "live" / name).mkdir(parents=True)
+
+    def issue(number):
+        (archive := tmp_path / f"archive{number}").mkdir()
+        authority = Authority(archive)
+        for file in (live / "fullchain.pem", live / "privkey.pem"):
+            file.unlink(missing_ok=True)
+            file.symlink_to(authority.issue(name))
+        return authority
+
+    def read_plain_listener():
+        status = read_status(Client(tmp_path / "state").request("status"))
+        problems = [it.message for it in problems_of(status) if "plain" in it.message]
+        return [it.connect_errors > 0 for it in status.listeners if it.name == "plain"], problems
+
+    def body():
+        first = issue(1)
+        with running("certbot.yaml", tmp_path):
+            for address in BACKENDS:
+                serve(address, 8080, lambda *_: (200, "shop"))
+            until(lambda: ask(connect(443, first, name))[:2], (200, "shop"))
+            until(lambda: (ask(connect(80))[0], ask(connect(80), challenge)[0]), (301, 502))
+            until(read_plain_listener, ([True], []))
+            serve("127.0.0.1", 8402, lambda _, request: (200, request.path))
+            assert ask(connect(80), challenge)[:2] == (200, challenge)
+            second = issue(2)
+            until(lambda: ask(connect(443, second, name))[:2], (200, "shop"))
 
     sandbox.call(body)
 

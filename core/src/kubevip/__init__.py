@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from kubevip._config.structuring.structure import structure as structure
     from kubevip._contract.backend_check import BackendCheck as BackendCheck
+    from kubevip._contract.backend_check import CheckStep as CheckStep
     from kubevip._contract.calls import CheckResult as CheckResult
     from kubevip._contract.calls import Description as Description
     from kubevip._contract.calls import Event as Event
@@ -96,7 +97,7 @@ _HOMES = {
             "CheckResult Description Event Feed Finding Handover Host Listener Opening Outlook Serving Socket Standby"
             " Target Will"
         ),
-        "kubevip._contract.backend_check": "BackendCheck",
+        "kubevip._contract.backend_check": "BackendCheck CheckStep",
         "kubevip._contract.scalars": "Duration IPAddress Port",
         "kubevip._contract.desired": (
             "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"

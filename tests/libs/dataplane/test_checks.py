@@ -5,11 +5,12 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
-from kubevip import BackendCheck
+from kubevip import BackendCheck, CheckStep
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, Pace
 from kubevip_dataplane._worker.probe import Expectation
 from kubevip_dataplane.options import wire_check
@@ -218,7 +219,13 @@ def test_expected_text_is_searched_in_the_body(answer: bytes, while_open: str | 
         ({"type": "tcp", "port": 0}, "expected a port"),
         ({"type": "tcp", "host": "a"}, "host is for tls, http and https, not for tcp"),
         ({"type": "http", "host": "a\r\nB: c"}, "expected a host"),
-        ({"type": "http", "send": "a"}, "send is for tcp and tls"),
+        ({"type": "http", "send": "a"}, "send: expected a whole request"),
+        ({"type": "http", "path": "/a", "send": "GET / HTTP/1.0\r\n\r\n"}, "excludes path and method"),
+        ({"type": "http", "then": (CheckStep(send="a"),)}, "then is for tcp and tls"),
+        ({"type": "tcp", "expect_pattern": "("}, "expectPattern: expected a regular expression"),
+        ({"type": "tcp", "expect_pattern": "a", "expect": "a"}, "expectPattern excludes expect"),
+        ({"type": "tcp", "connect_timeout": 0}, "connectTimeout: expected 10ms-1h"),
+        ({"type": "tcp", "retry_interval": 0}, "retryInterval: expected 100ms-1h"),
         ({"type": "tcp", "send": "a", "send_hex": "61"}, "not both"),
         ({"type": "tcp", "expect_hex": "6"}, "pairs of hexadecimal digits"),
         ({"type": "tcp", "expect": ""}, "1-4096 bytes"),
@@ -239,3 +246,50 @@ def test_check_that_cannot_work_is_refused(keys: dict[str, Any], said: str) -> N
 def test_check_accepts_bare_line_feeds_and_a_range(answer: bytes) -> None:
     check = BackendCheck(type="http", status="200-404", expect="fine")
     assert ProbeSettings(wire_check(check)).expectation.judge(answer, is_complete=True) == ""
+
+
+def test_connect_timeout_ends_before_a_long_timeout(make_bench):
+    dead, slow = SilentServer(), Server()
+    bench = make_bench(dead, slow, **wire_check(BackendCheck(type="http", connect_timeout=1, timeout=10)))
+    taken = bench.next_probe(slow)
+    bench.request(taken)
+    bench.time += 1.1
+    bench.until(lambda: bench.checker.down() == {dead.target().key: "no connection within 1 s"})
+    bench.time += 8
+    bench.loop.turn(0)
+    assert slow.target().key not in bench.checker.down()
+    bench.time += 1
+    bench.until(lambda: slow.target().key in bench.checker.down())
+
+
+def test_pause_follows_the_state_of_the_backend(make_bench):
+    server = Server()
+    check = BackendCheck(type="http", interval=5, retry_interval=1, down_interval=3, timeout=60, rise=2, fall=2)
+    bench, times = make_bench(server, **wire_check(check)), []
+    for answer in (GOOD, BAD, BAD, GOOD, GOOD, GOOD):
+        bench.answer(server, answer)
+        times.append(bench.time)
+    assert [round(after - before) for before, after in pairwise(times)] == [5, 1, 3, 1, 5]
+
+
+def test_check_of_http_sends_a_given_request(make_bench):
+    server = Server()
+    check = BackendCheck(type="http", send="POST /up HTTP/1.0\r\nHost: ${backend}\r\n\r\n")
+    bench = make_bench(server, **wire_check(check))
+    assert bench.request(bench.next_probe(server)) == b"POST /up HTTP/1.0\r\nHost: 127.0.0.1:%d\r\n\r\n" % server.port
+
+
+@pytest.mark.parametrize(("last", "reason"), [(b"250 b", ""), (b"550 220", "its answer does not match expectPattern")])
+def test_dialogue_waits_for_each_answer(make_bench, last, reason):
+    server = Server()
+    steps = (CheckStep(send="HELO\r\n\r\n", expect_pattern="^2"), CheckStep(expect="b"), CheckStep(send="QUIT"))
+    bench = make_bench(server, **wire_check(BackendCheck(type="tcp", expect="220", then=steps)))
+    taken = bench.next_probe(server)
+    bench.loop.turn(0.002)
+    assert not is_readable(taken)
+    taken.send(b"220 a")
+    assert bench.request(taken) == b"HELO\r\n\r\n"
+    taken.send(last)
+    taken.shutdown(socket.SHUT_WR)
+    bench.until(lambda: bench.told and is_readable(taken))
+    assert (bench.checker.take_news(), taken.recv(9)) == ({server.target().key: reason}, b"" if reason else b"QUIT")

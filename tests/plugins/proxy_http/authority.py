@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 _serials = count(1)
@@ -43,11 +43,11 @@ class Authority:
             builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
         return builder.sign(self._key, hashes.SHA256())
 
-    def issue(self, name: str) -> Path:
+    def issue(self, name: str, *, is_rsa: bool = False) -> Path:
         """Return a file with a certificate for `name`, which may be an address, and its key."""
-        file = self._folder / f"{name.replace('*', 'any')}.pem"
+        file = self._folder / f"{name.replace('*', 'any')}{'-rsa' * is_rsa}.pem"
         if not file.exists():
-            key = ec.generate_private_key(ec.SECP256R1())
+            key = rsa.generate_private_key(65537, 2048) if is_rsa else ec.generate_private_key(ec.SECP256R1())
             subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
             known_as = x509.IPAddress(ip_address(name)) if name[-1].isdigit() else x509.DNSName(name)
             certificate = self._sign(subject, key, x509.SubjectAlternativeName([known_as]))

@@ -32,7 +32,7 @@ POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
         (b"CONNECT x:443 HTTP/1.1\r\nHost: x\r\n\r\n", 501, "forward proxies"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505, "version"),
         (b"\x16\x03\x01\x02\x00\x01", 400, "no HTTP request"),
-        (b"GET /" + b"a" * 9000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", 414, "request line"),
+        (b"GET /" + b"a" * 33000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", 414, "request line"),
         (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * 40_000 + b"\r\n\r\n", 431, "32768"),
         (b"GET / HTTP/1.1\r\nHost: x\r\n" + b"A: b\r\n" * 200 + b"\r\n", 431, "header fields"),
     ],

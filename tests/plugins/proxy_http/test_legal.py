@@ -100,7 +100,7 @@ def test_all_facts_of_a_trusted_proxy_are_passed_on(make_bench, is_trusted):
 
 def test_refused_requests_are_in_the_access_log(make_bench, tmp_path):
     bench = make_bench(access_log=AccessLog(file=tmp_path / "log", format="json"))
-    for sent in (b'GET /"a HTTP/1.1\r\nA b: c\r\n\r\n', b"GET /" + b"a" * 9000, b"\x16\x03\x01"):
+    for sent in (b'GET /"a HTTP/1.1\r\nA b: c\r\n\r\n', b"GET /" + b"a" * 33000, b"\x16\x03\x01"):
         (client := bench.client()).send(sent)
         bench.rest(client)
     bench.advance(1.1)

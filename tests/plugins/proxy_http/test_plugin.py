@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 from kubevip import Duration
+from kubevip.cli import Options, survey
 from kubevip_proxy_http._config import BackendTls, HttpOptions
+from kubevip_source_file._reading import read_configuration
 
 #: As kube-vip's first documentation has it, with addresses of this test's machines.
 ORIGINAL = """
@@ -79,3 +82,32 @@ def test_modules_import_no_more_than_they_may(module: str, unwanted: str) -> Non
     code = f"import sys, {module}; print(sorted(set({unwanted.split()!r}) & set(sys.modules)))"
     found = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True, timeout=30)
     assert found.stdout.strip() == "[]"
+
+
+NATIVE = "apiVersion: kubevip/v1\nloadBalancers:\n- {name: a, type: http, port: 80, bindTo: all, %s}\n"
+
+
+def test_backends_of_routes_need_no_entry_of_their_own() -> None:
+    keys = "backends: [{url: 'https://b:1', weight: 2}], http: {routes: [{backends: ['b:1', '[::1]:2', 'c:3', 'd']}]}"
+    (balancer,) = read_configuration((NATIVE % keys).encode(), "a.yaml", {})[0].load_balancers
+    assert [(str(it), it.weight) for it in balancer.backends] == [("b:1", 2), ("[::1]:2", 1), ("c:3", 1)]
+
+
+@pytest.mark.skipif(find_spec("envoy") is None, reason="there is no Envoy for this machine")
+@pytest.mark.parametrize(
+    ("keys", "named"),
+    [
+        ("healthCheck: {type: tcp, connectTimeout: 1s}", "connectTimeout"),
+        ("healthCheck: {type: tcp, retryInterval: 1s}", "retryInterval"),
+        ("healthCheck: {type: tcp, downInterval: 1s}", "downInterval"),
+        ("healthCheck: {type: tcp, expectPattern: a}", "expectPattern"),
+        ("healthCheck: {type: tcp, then: [{send: a}]}", "then"),
+        (r'healthCheck: {type: http, send: "GET / HTTP/1.0\r\n\r\n"}', "send"),
+        ("envoy: {keepAliveTimeout: 1s}", "keepAliveTimeout"),
+        ("http: {requestHeaders: {clientAddress: [X-Real-IP]}}", "requestHeaders"),
+        ("http: {routes: [{rewritePath: [{pattern: a, to: /b}]}]}", "routes"),
+    ],
+)
+def test_check_refuses_the_keys_that_envoy_lacks(tmp_path: Path, keys: str, named: str) -> None:
+    (file := tmp_path / "a.yaml").write_text(NATIVE % f"proxy: envoy, backends: [{{address: b, port: 1}}], {keys}")
+    assert named in " ".join(map(str, survey(Options(config=file), is_about_file=True).errors))

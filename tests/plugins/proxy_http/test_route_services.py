@@ -19,6 +19,7 @@ from kubevip import Backend, Section, structure
 from kubevip.errors import ConfigError
 from kubevip.status import problems_of
 from kubevip_proxy_http._config import HttpOptions, wire_options
+from kubevip_proxy_http._message.forwarding import Forwarding
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._relay.settings import HttpSettings
 from kubevip_proxy_http.plugin import HTTP
@@ -119,7 +120,7 @@ def test_order_decides_between_routes_that_both_fit():
             {"routes": [{"backends": ["a:1"], "healthCheck": {"type": "tcp"}}, {"backends": ["a:1"]}]},
             "differ in healthCheck",
         ),
-        ({"errorPages": [{"status": 404, "text": "a"}]}, "errorPages"),
+        ({"errorPages": [{"status": 418, "text": "a"}]}, "errorPages"),
     ],
 )
 def test_route_that_cannot_work_is_refused(keys, said):
@@ -330,3 +331,46 @@ def test_dark_route_is_urgent_and_a_broken_file_is_not():
     listener = {"name": "shop", "on": "*:80", "is_listening": True, "routes": routes, "warning": "a.pem cannot be used"}
     found = [(it.kind, it.objects, it.is_urgent) for it in problems_of({"listeners": [listener]})]
     assert found == [("listener-at-risk", ("shop",), False), ("route-down", ("shop", "api"), True)]
+
+
+@pytest.mark.parametrize(
+    ("target", "result"),
+    [
+        (b"/v1/a?x=/v1/b", b"/api/1/a?x=/v1/b"),
+        (b"/%761/a.htm", b"/api/1/a.html"),
+        (b"/V2/a", b"/V2/a"),
+        (b"/v1/../b", "default"),
+        (b"/files../secret", 400),
+        (b"/v1//a/..%2Fb", 400),
+        (b"/slow" + b"a" * 100 + b"!", 400),
+    ],
+)
+def test_patterns_choose_a_route_and_rewrite_its_path(target, result):
+    rewrites = [{"pattern": r"^/v(\d)(/.*)", "to": r"/api/\1\2"}, {"pattern": r"(.*)\.htm$", "to": r"\1.html"}]
+    routes = [
+        {"when": [{"of": "path", "matches": [r"^/v\d/"], "ignoreCase": True}], "rewritePath": rewrites},
+        {"when": [{"of": "path", "begins": ["/files"]}], "rewritePath": [{"pattern": "^/files(.*)", "to": r"/pub/\1"}]},
+        {"when": [{"of": "path", "matches": ["^/slow(a+)+$"]}], "answer": {"status": 200}},
+    ]
+    settings = HttpSettings(wire_options(read(routes=routes, routeOrder="written"), 1))
+    try:
+        route, found, _ = settings.routes.direct(request_for(target), Forwarding("10.0.0.1", b"http"))
+    except Refused as refusal:
+        route, found = None, refusal.status
+    assert ("default" if route is settings.routes.default else found) == result
+
+
+@pytest.mark.parametrize(
+    ("route", "message"),
+    [
+        ({"when": [{"of": "path", "matches": ["("]}], "backends": ["a:1"]}, "expected a regular expression"),
+        ({"rewritePath": [{"pattern": "(a)", "to": r"/\2"}]}, "names a group that the pattern lacks"),
+        ({"rewritePath": [{"pattern": "a", "to": "/b c"}]}, "expected a path without a query"),
+        ({"rewritePath": [{"pattern": "a", "to": "/b"}], "replacePrefix": "/"}, "keep one of them"),
+        ({"responseHeaders": {"clientAddress": ["X-Real-IP"]}}, "clientAddress is for requestHeaders"),
+        ({"requestHeaders": {"clientAddress": ["Content-Length"]}}, "cannot be changed"),
+    ],
+)
+def test_bad_pattern_or_header_of_a_route_is_refused(route, message):
+    with pytest.raises(ConfigError, match=message):
+        read(routes=[route], routeOrder="written")

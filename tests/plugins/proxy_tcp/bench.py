@@ -32,6 +32,8 @@ class TcpBench(Bench):
             "clientAffinity": False,
             "sourceRanges": [],
             "routes": [],
+            "tls": None,
+            "pem": {},
             "closeConnections": False,
         }
         assert not options.keys() - wire.keys()

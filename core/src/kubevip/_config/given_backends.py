@@ -61,4 +61,9 @@ class GivenBackends:
 
 
 def _write(path: Path, answers: Mapping[str, object]) -> None:
-    save_file(path, json.dumps(answers, default=lambda it: asdict(it) if type(it) is Backend else dict(it)).encode())
+    save_file(path, json.dumps(answers, default=lambda it: _encode(it) if type(it) is Backend else dict(it)).encode())
+
+
+def _encode(backend: Backend) -> dict[str, object]:
+    """Return the fields of a backend. `is_checked` is left out while true, because older releases do not know it."""
+    return asdict(backend, filter=lambda field, value: (field.name, value) != ("is_checked", True))

@@ -161,7 +161,8 @@ class Backend:
     """Where a load balancer sends connections; `url` is set where one was given.
 
     `weight` is a share, 1-256; 0: the backend gets no new connections, and keeps its open ones. A backend that
-    `is_backup` is used while none of the others is up.
+    `is_backup` is used while none of the others is up. Without `is_checked` it gets no health check, and a refused
+    connection is not reported.
 
     `address` is an IP address or a host name. A proxy that looks a name up makes one backend of each address, with the
     name as `host`.
@@ -173,6 +174,7 @@ class Backend:
     url: str | None = None
     is_backup: bool = False
     host: str | None = None
+    is_checked: bool = True
 
     def __str__(self) -> str:
         """Show as "192.168.0.81:8080" or "[2001:db8::1]:8080"."""

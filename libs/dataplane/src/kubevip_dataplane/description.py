@@ -7,13 +7,14 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Literal
 
 from kubevip import BackendCheck, Description, Opening, Severity
-from kubevip_dataplane.options import path_of
-from kubevip_dataplane.pem import read_pem
+from kubevip_dataplane.options import WorkerTls, path_of
+from kubevip_dataplane.pem import list_folder, read_pem, read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from kubevip import Backend, LoadBalancer, Outlook, Problem, VirtualIP
+    from kubevip_dataplane.options import FrontTls
     from kubevip_dataplane.pem import PemFiles
 
 
@@ -71,11 +72,11 @@ def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> 
 
 def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable[Sequence[str]]) -> Iterator[Problem]:
     """Yield a problem for each backend that one of `routes`, in the options `section`, names and `balancer` lacks."""
-    known = dict.fromkeys(map(str, balancer.backends))
+    known = set(map(str, balancer.backends))
     for index, names in enumerate(routes):
         for at, name in enumerate(names):
             if name not in known:
-                message = f"{name} is no backend of this load balancer (there is {', '.join([*known][:10]) or 'none'})"
+                message = f"{name} is no backend of this load balancer; write HOST:PORT, like 192.168.0.81:8080"
                 yield balancer.places.problem(message, section, "routes", index, "backends", at)
 
 
@@ -89,6 +90,46 @@ def find_broken_files(
         except OSError as error:
             message = f"{error.filename or files[-1]} cannot be used ({error.strerror}): mend the file, or its path"
             yield balancer.places.problem(message, section, *path, severity=outlook.severity_of(error))
+
+
+def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None) -> Iterator[Problem]:
+    """Yield a warning for each certificate that no client can get, and an error for unknown ciphers."""
+    if tls is None:
+        return
+    import ssl  # it takes 6 MB, which a node without TLS saves
+
+    from kubevip_dataplane.certificates import assign_names, read_identity
+
+    readable = [*_read_certificates(tls)]
+    identities = [read_identity(text) for _, _, text in readable]
+    used = {index for indexes in assign_names(identities).values() for index in indexes}
+    for index, (path, file, _) in enumerate(readable):
+        if index not in used:
+            why = "earlier ones have all its names, with the same key type"
+            why = why if identities[index].names else "it has no DNS name in subjectAltName, and is not the first"
+            message = f"no client gets the certificate in {file}, because {why}: remove it, or list it first"
+            yield balancer.places.problem(message, section, "tls", *path, severity=Severity.WARNING)
+    if isinstance(tls, WorkerTls) and tls.ciphers is not None:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(tls.ciphers)
+        except (ssl.SSLError, ValueError):
+            message = "OpenSSL knows none of these ciphers; `openssl ciphers` lists its own"
+            yield balancer.places.problem(message, section, "tls", "ciphers")
+
+
+def _read_certificates(tls: FrontTls) -> Iterator[tuple[Sequence[str | int], str, str]]:
+    """Yield the path of the key, the file and the text of each certificate. `find_broken_files` reports the others."""
+    named: list[tuple[Sequence[str | int], str]] = []
+    named += [(("certificates", index), str(it.cert_file)) for index, it in enumerate(tls.certificates)]
+    if isinstance(tls, WorkerTls) and tls.certificate_folder is not None:
+        with suppress(OSError):
+            in_folder = [files[0] for files in list_folder(str(tls.certificate_folder))]
+            listed = {file for _, file in named}  # a file of the directory is listed to make it the default
+            named += [(("certificateFolder",), file) for file in in_folder if file not in listed]
+    for path, file in named:
+        with suppress(OSError):
+            if "CERTIFICATE-----" in (text := read_text(file)):
+                yield path, file, text
 
 
 def find_files_of_checks(checks: Iterable[BackendCheck | None]) -> Iterator[tuple[Sequence[str | int], PemFiles]]:

@@ -12,11 +12,12 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import Duration
+from kubevip_dataplane.pem import FOLDER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from kubevip import Backend, BackendCheck
+    from kubevip import Backend, BackendCheck, CheckStep
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import PemFiles
 
@@ -180,6 +181,34 @@ class FrontTls:
 
 
 @frozen(kw_only=True)
+class WorkerTls(FrontTls):
+    """The TLS settings for clients, with the keys that only the proxies tcp and http have."""
+
+    certificates: tuple[Certificate, ...] = ()
+    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
+    certificate_folder: Path | None = None
+    """A directory of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
+    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
+    ciphers: str | None = None
+    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.certificate_folder is None:
+            super().__attrs_post_init__()
+
+    def wire(self) -> Message:
+        """Return these settings as `kubevip_dataplane.certificates.Certificates` reads them."""
+        return {
+            "certificates": [it.files for it in self.certificates],
+            "clientCaFile": None if self.client_ca_file is None else str(self.client_ca_file),
+            "folder": None if self.certificate_folder is None else str(self.certificate_folder),
+            "leastVersion": self.least_version,
+            "ciphers": self.ciphers,
+            "isClientCertificateNeeded": self.client_certificate == "required",
+        }
+
+
+@frozen(kw_only=True)
 class BackendTls:
     """The TLS settings for backends of `https://`."""
 
@@ -210,6 +239,8 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
             yield ("tls", "certificates", index), certificate.files
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
+        if isinstance(front, WorkerTls) and front.certificate_folder is not None:
+            yield ("tls", "certificateFolder"), (FOLDER, str(front.certificate_folder))
     if back.ca_file is not None:
         yield ("backendTls", "caFile"), (str(back.ca_file),)
     if back.cert_file is not None:
@@ -225,15 +256,28 @@ def wire_check(check: BackendCheck) -> Message:
         "path": check.path,
         "sendHex": check.sent_bytes.hex(),
         "expectHex": check.expected_bytes.hex(),
+        "expectPattern": check.expect_pattern,
+        "then": [_wire_step(step) for step in check.then] or None,
         "method": check.method,
         "status": check.statuses[0] if check.status is not None else None,
         "highestStatus": check.statuses[1],
         "caFile": None if check.ca_file is None else str(check.ca_file),
         "intervalSeconds": check.interval,
+        "retrySeconds": check.retry_interval,
+        "downSeconds": check.down_interval,
         "timeoutSeconds": check.timeout,
+        "connectSeconds": check.connect_timeout,
         "rise": check.rise,
         "fall": check.fall,
         "closeConnections": check.close_connections,
+    }
+
+
+def _wire_step(step: CheckStep) -> Message:
+    return {
+        "sendHex": step.sent_bytes.hex(),
+        "expectHex": step.expected_bytes.hex(),
+        "expectPattern": step.expect_pattern,
     }
 
 

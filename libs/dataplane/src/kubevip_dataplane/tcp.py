@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kubevip_dataplane._worker.relayed import Relayed
+    from kubevip_dataplane.certificates import Certificates
     from kubevip_dataplane.worker import Loop, Message, Notices, Origin, Socket, Target
 
 __all__ = ["TcpListener", "TcpRelay", "TcpSettings"]
@@ -27,12 +28,28 @@ class TcpListener(BalancedListener[TcpSettings]):
 
     has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
 
+    _certificates: Certificates | None = None
+
+    def set_options(self, settings: TcpSettings) -> None:
+        """Use `settings` from now on; open connections go on."""
+        if settings.tls is None:
+            self._certificates = None
+        else:
+            from kubevip_dataplane.certificates import Certificates
+
+            self._certificates = Certificates(settings.tls, settings.pem, self._certificates, is_http=False)
+        super().set_options(settings)
+
     def edit(self, options: Message) -> None:
         """Use `options` for new connections; the open ones go on."""
         self.set_options(TcpSettings(options))
 
     def new_connection(self, client: Socket, host: str) -> Connection:
         """Return the connection of a client that was accepted."""
+        if self._certificates is not None:
+            from kubevip_dataplane._tcp.encrypted import EncryptedConnection
+
+            return EncryptedConnection(self, client, host, self._certificates.context)
         if self.options.routes is None:
             return Connection(self, client, host)
         return RoutedConnection(self, client, host)

@@ -44,7 +44,7 @@ class TlsSocket:
     :param name: of the server, on the client's side: its certificate has to bear this name.
     """
 
-    __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "is_unverified", "setsockopt")
+    __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "is_unverified", "server_name", "setsockopt")
 
     def __init__(self, sock: Socket, context: ssl.SSLContext, name: str | None = None) -> None:
         self._sock = _Socket(sock.family, sock.type, sock.proto, sock.detach())
@@ -53,6 +53,8 @@ class TlsSocket:
         self._tls: Any = context._wrap_socket(self._sock, name is None, name, owner=self)  # type: ignore[attr-defined]  # pyright: ignore
         self.is_unverified = False
         """Whether the handshake failed because the peer's certificate cannot be verified."""
+        self.server_name = ""
+        """On the server's side: the name that the client asked for, in lower case."""
         self.fileno = self._sock.fileno
         self.setsockopt, self.getsockopt = self._sock.setsockopt, self._sock.getsockopt
 
@@ -65,6 +67,14 @@ class TlsSocket:
     @context.setter
     def context(self, context: ssl.SSLContext) -> None:
         self._tls.context = context
+
+    def getsockname(self) -> Any:  # Any: as for a socket
+        """Return the address of this end."""
+        return self._sock.getsockname()
+
+    def getpeername(self) -> Any:
+        """Return the address of the peer."""
+        return self._sock.getpeername()
 
     def shake(self) -> None:
         """Go on with the handshake.

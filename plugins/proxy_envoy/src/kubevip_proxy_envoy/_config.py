@@ -42,6 +42,10 @@ class EnvoyOptions:
     """How long a request, or a stream of gRPC, may be silent before it ends: with a 504 if nothing came back yet."""
     max_connections: int = 10_000
     """Clients that a listener has at a time; further ones wait in its queue until one leaves."""
+    max_header_bytes: int = 61_440
+    """The most bytes in the first line and the headers of a request, or of a response; rounded up to whole KiB."""
+    reuse_connections: bool = True
+    """Whether a connection to a backend is kept for further requests. With `false` it ends with its response."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
     """How a backend is chosen: in turn, as often as its weight says, or the one with the fewest requests."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
@@ -51,9 +55,15 @@ class EnvoyOptions:
     backend_tls: BackendTls = field(factory=BackendTls)
     """The TLS settings for backends of `https://`."""
 
+    @property
+    def max_header_kib(self) -> int:
+        """`max_header_bytes` in Envoy's unit."""
+        return -(-self.max_header_bytes // 1024)
+
     def __attrs_post_init__(self) -> None:
         problems = find_bad_timeouts(connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout)
         problems += find_bad_numbers(tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000))
+        problems += find_bad_numbers(maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20))
         if self.http3 and self.tls is None:
             problems.append("http3: needs tls as well, because HTTP/3 is always encrypted")
         if problems:

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip import Provider, hookimpl
+from kubevip import BackendCheck, Provider, hookimpl
 from kubevip_dataplane.options import find_pem_files
 from kubevip_proxy_envoy._config import EnvoyConfig, EnvoyOptions
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable
+    from collections.abc import AsyncGenerator, Iterable, Iterator
 
-    from kubevip import Description, Host, Outlook, ProxyProvider
+    from kubevip import Description, Host, LoadBalancer, Outlook, Problem, ProxyProvider
     from kubevip.abc import Proxy
 
 
@@ -37,13 +37,15 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
     """Describe the load balancers of this proxy, and report files that cannot be used."""
-    from kubevip_dataplane.description import describe, find_broken_files
+    from kubevip_dataplane.description import describe, find_broken_files, find_tls_problems
 
     described = describe(config.workers, outlook)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
         if isinstance(options := balancer.options.get(balancer.proxy), EnvoyOptions):
             problems += find_broken_files(balancer, "envoy", find_pem_files(options.tls, options.backend_tls), outlook)
+            problems += find_tls_problems(balancer, "envoy", options.tls)
+        problems += _refuse_keys_of_check(balancer)
     with_http3 = tuple(
         evolve(balancer, protocol="udp")  # HTTP/3 comes by UDP, at the same port
         for balancer in outlook.load_balancers
@@ -52,6 +54,26 @@ def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
     udp = describe(config.workers, evolve(outlook, load_balancers=with_http3))
     firewall, openings = described.firewall + udp.firewall, described.openings + udp.openings
     return evolve(described, problems=tuple(problems), firewall=firewall, openings=openings)
+
+
+def _refuse_keys_of_check(balancer: LoadBalancer) -> Iterator[Problem]:
+    """Yield a problem for each key of the health check that Envoy has no setting for."""
+    if not isinstance(check := balancer.health_check, BackendCheck):
+        return
+    is_http = check.type in ("http", "https")
+    keys = {
+        "connectTimeout": check.connect_timeout,
+        "retryInterval": check.retry_interval,
+        "downInterval": check.down_interval,
+        "expectPattern": check.expect_pattern,
+        "then": check.then,
+        "send": is_http and check.send,
+        "sendHex": is_http and check.send_hex,
+    }
+    for key, value in keys.items():
+        if value:
+            message = f"proxy envoy has no {key} for a check of type {check.type}: remove the key, or use proxy http"
+            yield balancer.places.problem(message, "healthCheck", key)
 
 
 ENVOY = Provider(

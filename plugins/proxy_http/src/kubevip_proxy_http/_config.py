@@ -21,7 +21,7 @@ from kubevip_dataplane.options import (
     name_routes,
     wire_check,
 )
-from kubevip_dataplane.options import FrontTls as SharedTls
+from kubevip_dataplane.options import WorkerTls as FrontTls
 from kubevip_proxy_http._route_config import Headers, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "HttpConfig", "HttpOptions", "Route"]
 
 #: The statuses of the errors that the proxy answers by itself.
-_OWN_ERRORS = (400, 403, 408, 414, 431, 501, 502, 503, 504, 505)
+_OWN_ERRORS = (400, 403, 404, 408, 414, 431, 501, 502, 503, 504, 505)
 
 
 @frozen(kw_only=True)
@@ -46,23 +46,6 @@ class HttpConfig:
 
     def __attrs_post_init__(self) -> None:
         check_workers(self.workers)
-
-
-@frozen(kw_only=True)
-class FrontTls(SharedTls):
-    """The TLS settings for clients, with the keys that only this proxy has."""
-
-    certificates: tuple[Certificate, ...] = ()
-    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
-    certificate_folder: Path | None = None
-    """A folder of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
-    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
-    ciphers: str | None = None
-    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
-
-    def __attrs_post_init__(self) -> None:
-        if self.certificate_folder is None:
-            super().__attrs_post_init__()
 
 
 @frozen(kw_only=True)
@@ -116,7 +99,13 @@ class HttpOptions(RelayOptions):
     """How long a response, or a connection that changed to another protocol (WebSocket, `kubectl exec`), may be silent
     before it is reset."""
     max_header_bytes: int = 32_768
-    """Longest header of a request; the client of a longer one gets a 431."""
+    """The most bytes in the first line and the headers of a request, or of a response. Responses may always have
+    32 KiB."""
+    keep_alive_timeout: Duration | None = None
+    """How long a client may be silent between two requests; 0: its connection ends with each response. Left out:
+    `requestTimeout`."""
+    reuse_connections: bool = True
+    """Whether a connection to a backend is kept for further requests. With `false` it ends with its response."""
     cookie_affinity: str | None = None
     """The name of a cookie that keeps a client at its backend, also behind a translated address. Its value reveals
     nothing about the backend."""
@@ -164,6 +153,11 @@ class HttpOptions(RelayOptions):
         problems += find_bad_cookie(self.cookie_affinity)
         problems += find_disagreements("healthCheck", ((it.backends, it.health_check) for it in self.routes))
         problems += find_disagreements("backendTls", ((it.backends, it.backend_tls) for it in self.routes))
+        if self.keep_alive_timeout is not None and self.keep_alive_timeout < 0:
+            problems.append("keepAliveTimeout: expected 0 s or more")
+        of_responses = (self.response_headers, *(route.response_headers for route in self.routes))
+        if any(it.client_address for it in of_responses if it is not None):
+            problems.append("responseHeaders: clientAddress is for requestHeaders")
         if self.route_order != "written" and any(route.when for route in self.routes):
             problems.append(
                 "routes: when needs `routeOrder: written`, because no condition is more specific than another"
@@ -174,11 +168,9 @@ class HttpOptions(RelayOptions):
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with the path of its key."""
-        from kubevip_dataplane.pem import FOLDER, PLAIN
+        from kubevip_dataplane.pem import PLAIN
 
         yield from find_pem_files(self.tls, self.backend_tls)
-        if self.tls is not None and self.tls.certificate_folder is not None:
-            yield ("tls", "certificateFolder"), (FOLDER, str(self.tls.certificate_folder))
         for index, route in enumerate(self.routes):
             for path, files in find_pem_files(None, route.backend_tls or BackendTls()):
                 yield ("routes", index, *path), files
@@ -194,6 +186,8 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "headerSeconds": options.header_timeout,
         "requestSeconds": options.request_timeout,
         "responseSeconds": options.response_timeout,
+        "keepAliveSeconds": options.keep_alive_timeout,
+        "reuseConnections": options.reuse_connections,
         "mostHeaderBytes": options.max_header_bytes,
         "cookieAffinity": options.cookie_affinity,
         "routes": [_route(name, route, options) for name, route in zip(names, options.routes, strict=True)],
@@ -218,7 +212,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "trustedProxies": [str(network) for network in options.trusted_proxies],
         "requestId": options.request_id,
         "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),
-        "tls": None if options.tls is None else _front(options.tls),
+        "tls": None if options.tls is None else options.tls.wire(),
         "backendTls": _back(options.backend_tls),
         "pemFiles": [files for _, files in options.find_files()],
     }
@@ -231,6 +225,7 @@ def _route(name: str, route: Route, options: HttpOptions) -> Message:
         "cookieAffinity": route.cookie_affinity,
         "clientAffinity": route.client_affinity,
         "balance": route.balance,
+        "reuseConnections": route.reuse_connections,
         "connectSeconds": route.connect_timeout,
         "responseSeconds": route.response_timeout,
         "idleSeconds": route.idle_timeout,
@@ -247,6 +242,7 @@ def _route(name: str, route: Route, options: HttpOptions) -> Message:
         and (bool(route.backends) or not redirects)
         and (route.takes_requests or options.route_order != "written"),
         "replacePrefix": route.replace_prefix,
+        "rewritePath": [(it.pattern, it.to) for it in route.rewrite_path],
         "sourceRanges": [str(network) for network in route.source_ranges],
         "redirectToHttps": redirects,
         "requestHeaders": _headers(route.request_headers or Headers()),
@@ -271,18 +267,7 @@ def _condition(condition: Condition) -> Message:
 
 def _headers(headers: Headers) -> Message:
     replaced, added = ({name: str(value).strip() for name, value in it.items()} for it in (headers.set, headers.add))
-    return {"set": replaced, "remove": headers.remove, "add": added}
-
-
-def _front(tls: FrontTls) -> Message:
-    return {
-        "certificates": [it.files for it in tls.certificates],
-        "clientCaFile": None if tls.client_ca_file is None else str(tls.client_ca_file),
-        "folder": None if tls.certificate_folder is None else str(tls.certificate_folder),
-        "leastVersion": tls.least_version,
-        "ciphers": tls.ciphers,
-        "isClientCertificateNeeded": tls.client_certificate == "required",
-    }
+    return {"set": replaced, "remove": headers.remove, "add": added, "clientAddress": headers.client_address}
 
 
 def _back(tls: BackendTls) -> Message:

@@ -11,6 +11,7 @@ from attrs import field, frozen
 
 from kubevip import BackendCheck, Duration
 from kubevip_dataplane.options import BackendTls, find_bad_timeouts
+from kubevip_dataplane.patterns import compile_pattern
 from kubevip_proxy_http._message.grammar import TOKEN
 
 #: The longest text that the proxy answers with.
@@ -30,15 +31,17 @@ class Headers:
     """Names of fields that are left out."""
     add: Mapping[str, str | int] = field(factory=dict[str, str | int])
     """Fields by name; each comes in addition to the fields of that name."""
+    client_address: tuple[str, ...] = ()
+    """Names of request headers that are set to the client's address, such as `X-Real-IP`."""
 
     def __attrs_post_init__(self) -> None:
         problems: list[str] = []
-        for name in (*self.set, *self.remove, *self.add):
+        for name in (*self.set, *self.remove, *self.add, *self.client_address):
             if not re.fullmatch(TOKEN.decode(), name):
                 problems.append(f"expected the name of a field, like X-Frame-Options, got {name[:80]!r}")
             elif name.lower().replace("_", "-") in _FRAMING:
                 problems.append(f"{name} cannot be changed: the proxy writes it for each connection")
-        if any(name.lower() == "host" for name in (*self.remove, *self.add)):
+        if any(name.lower() == "host" for name in (*self.remove, *self.add, *self.client_address)):
             problems.append("Host cannot be removed or added; set it instead")
         if len({name.lower() for name in self.set}) < len(self.set):
             problems.append("set names a field twice; upper and lower case are the same there")
@@ -67,6 +70,8 @@ class Condition:
     """Texts that may be anywhere in it."""
     has_labels: tuple[str, ...] = ()
     """Texts that may be anywhere in it between `.`, `:`, `/`, `?` and its ends."""
+    matches: tuple[str, ...] = ()
+    """Regular expressions that may match anywhere in it."""
     ignore_case: bool = False
     """Whether the upper and lower case of ASCII count as the same."""
     negate: bool = False
@@ -74,7 +79,9 @@ class Condition:
 
     def __attrs_post_init__(self) -> None:
         if len(self.tests) != 1:
-            raise ValueError("expected one of is, begins, ends, contains, hasLabels, with at least one text")
+            raise ValueError("expected one of is, begins, ends, contains, hasLabels, matches, with at least one text")
+        for pattern in self.matches:
+            compile_pattern(pattern)
         if (self.of == "field") != bool(self.field_name):
             raise ValueError("`of: field` and the key field go together")
         if self.field_name and not re.fullmatch(TOKEN.decode(), self.field_name):
@@ -90,9 +97,26 @@ class Condition:
     @property
     def tests(self) -> dict[str, tuple[str, ...]]:
         """The texts, by the key that lists them."""
-        keys = ("is", "begins", "ends", "contains", "hasLabels")
-        lists = (self.equals, self.begins, self.ends, self.contains, self.has_labels)
+        keys = ("is", "begins", "ends", "contains", "hasLabels", "matches")
+        lists = (self.equals, self.begins, self.ends, self.contains, self.has_labels, self.matches)
         return {key: texts for key, texts in zip(keys, lists, strict=True) if texts}
+
+
+@frozen(kw_only=True)
+class Rewrite:
+    r"""A change of the path that backends get: `{pattern: "^/v1/(.*)", to: '/api/\1'}`. The query stays."""
+
+    pattern: str
+    """A regular expression that is searched in the path. A path without a match stays as it is."""
+    to: str
+    """The whole new path. A backslash and a digit 1-9 stand for that group of the match."""
+
+    def __attrs_post_init__(self) -> None:
+        groups = compile_pattern(self.pattern).groups
+        if not re.fullmatch(r"(?=[/\\])(?:\\[1-9]|(?![?#\\])[!-~])+", self.to):
+            raise ValueError(f"to: expected a path without a query, like /api/\\1, got {self.to[:80]!r}")
+        if any(int(it) > groups for it in re.findall(r"\\([1-9])", self.to)):
+            raise ValueError(f"to: {self.to[:80]} names a group that the pattern lacks; the pattern has {groups}")
 
 
 def check_content(text: str, content_type: str) -> None:
@@ -154,6 +178,8 @@ class Route:
     """The proxy's own answer, in place of a backend's."""
     replace_prefix: str | None = None
     """The path that backends get in place of `path`; `/` strips it. It is changed back in `Location`."""
+    rewrite_path: tuple[Rewrite, ...] = ()
+    """Changes of the path by regular expressions, one after the other. They are not changed back in `Location`."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks whose clients may send the requests that fit, whichever route takes them; others get a 403."""
     redirect_to_https: bool | None = None
@@ -168,6 +194,8 @@ class Route:
     """Whether one client address keeps one backend."""
     balance: Literal["roundRobin", "leastConnections"] | None = None
     """How a backend is chosen."""
+    reuse_connections: bool | None = None
+    """Whether a connection to a backend is kept for further requests."""
     connect_timeout: Duration | None = None
     """How long a backend may take to accept."""
     response_timeout: Duration | None = None
@@ -186,8 +214,10 @@ class Route:
             raise ValueError(f"replacePrefix: expected a path like / or /v2, got {self.replace_prefix[:80]!r}")
         if not self.source_ranges and not self.takes_requests:
             raise ValueError("backends lists nothing, and no other key says what these requests get")
-        if self.answer is not None and (self.backends or self.replace_prefix):
-            raise ValueError("answer excludes backends and replacePrefix: no backend gets these requests")
+        if self.answer is not None and (self.backends or self.replace_prefix or self.rewrite_path):
+            raise ValueError("answer excludes backends and replacePrefix or rewritePath: no backend gets the requests")
+        if self.replace_prefix is not None and self.rewrite_path:
+            raise ValueError("replacePrefix excludes rewritePath; keep one of them")
         if (self.health_check or self.backend_tls) and not self.backends:
             raise ValueError("healthCheck and backendTls are for the route's own backends: list them")
         if (self.source_ranges or self.answer) and (why := self.why_misread()):
@@ -204,9 +234,9 @@ class Route:
     def takes_requests(self) -> bool:
         """Whether the route says what its requests get, and is more than a guard."""
         keys = (self.answer, self.replace_prefix, self.redirect_to_https, self.request_headers, self.response_headers)
-        choice = (self.cookie_affinity, self.client_affinity, self.balance)
+        choice = (self.cookie_affinity, self.client_affinity, self.balance, self.reuse_connections)
         spans = (self.connect_timeout, self.response_timeout, self.idle_timeout)
-        return bool(self.backends) or any(it is not None for it in (*keys, *choice, *spans))
+        return bool(self.backends or self.rewrite_path) or any(it is not None for it in (*keys, *choice, *spans))
 
     def why_misread(self) -> str:
         """Return why the route would miss the requests that its author means; "" if nothing says so."""

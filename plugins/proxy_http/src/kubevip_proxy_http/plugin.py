@@ -31,7 +31,13 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
     """Describe the load balancers of this proxy; report routes to unknown backends, and files that cannot be used."""
-    from kubevip_dataplane.description import describe, find_broken_files, find_files_of_checks, find_unknown_backends
+    from kubevip_dataplane.description import (
+        describe,
+        find_broken_files,
+        find_files_of_checks,
+        find_tls_problems,
+        find_unknown_backends,
+    )
 
     described = describe(config.workers, outlook, uses_paths=True)
     problems = [*described.problems]
@@ -41,23 +47,16 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
             problems += find_broken_files(balancer, "http", options.find_files(), outlook)
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "http", find_files_of_checks(checks), outlook)
+            problems += find_tls_problems(balancer, "http", options.tls)
             problems += _doubt(balancer, options, outlook)
     return evolve(described, problems=tuple(problems))
 
 
 def _doubt(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
-    """Find routes that miss their requests, unknown ciphers, and an access log without a folder."""
+    """Find routes that miss their requests, and an access log without a folder."""
     for index, route in enumerate(options.routes):
         if why := route.why_misread():  # of a guard or an answer that is an error already
             yield balancer.places.problem(why, "http", "routes", index, severity=Severity.WARNING)
-    if options.tls is not None and options.tls.ciphers is not None:
-        import ssl
-
-        try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(options.tls.ciphers)
-        except (ssl.SSLError, ValueError):
-            message = "OpenSSL knows none of these ciphers; `openssl ciphers` lists its own"
-            yield balancer.places.problem(message, "http", "tls", "ciphers")
     try:
         if options.access_log is not None:
             options.access_log.file.parent.stat()

@@ -9,9 +9,21 @@ from typing import TYPE_CHECKING, Literal
 from attrs import frozen
 
 from kubevip import BackendCheck
-from kubevip_dataplane.options import RelayOptions, check_host_pattern, check_workers, find_disagreements, wire_check
+from kubevip_dataplane.options import (
+    BackendTls,
+    RelayOptions,
+    WorkerTls,
+    check_host_pattern,
+    check_workers,
+    find_disagreements,
+    find_pem_files,
+    wire_check,
+)
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_dataplane.pem import PemFiles
     from kubevip_dataplane.pool import Message
 
 
@@ -29,7 +41,7 @@ class TcpConfig:
 
 @frozen(kw_only=True)
 class Route:
-    """Connections of TLS that go to some of the backends only. The backends end TLS; the proxy needs no certificate."""
+    """Connections of TLS that go to some of the backends only. Without `tls` the proxy needs no certificate."""
 
     server_name: str
     """The name that the client asks for (SNI), or `*` and the end of names: `*.example.org`, `*build.example.org`."""
@@ -61,6 +73,12 @@ class TcpOptions(RelayOptions):
     proxy_protocol: Literal["v1", "v2"] | None = None
     """Whether each connection to a backend begins with the address of its client (PROXY protocol), and in which
     version. Only for backends that expect it."""
+    tls: WorkerTls | None = None
+    """With it the proxy terminates TLS, and backends get the plain bytes; left out: all bytes pass unchanged."""
+
+    def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
+        """Yield the files that the workers need, each with the path of its key."""
+        return find_pem_files(self.tls, BackendTls())
 
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""
@@ -76,6 +94,8 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
         "proxyProtocol": options.proxy_protocol,
         "routes": [_route(route) for route in options.routes],
         "sourceRanges": [str(it) for it in options.source_ranges],
+        "tls": None if options.tls is None else options.tls.wire(),
+        "pemFiles": [files for _, files in options.find_files()],
     }
 
 

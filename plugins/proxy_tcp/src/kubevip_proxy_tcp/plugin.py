@@ -28,14 +28,22 @@ async def open_tcp(config: TcpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 
 def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
-    """Describe the load balancers of this proxy, and report routes to unknown backends."""
-    from kubevip_dataplane.description import describe, find_broken_files, find_files_of_checks, find_unknown_backends
+    """Describe the load balancers of this proxy; report routes to unknown backends, and files that cannot be used."""
+    from kubevip_dataplane.description import (
+        describe,
+        find_broken_files,
+        find_files_of_checks,
+        find_tls_problems,
+        find_unknown_backends,
+    )
 
     described = describe(config.workers, outlook)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
         if isinstance(options := balancer.options.get(balancer.proxy), TcpOptions):
             problems += find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
+            problems += find_broken_files(balancer, "tcp", options.find_files(), outlook)
+            problems += find_tls_problems(balancer, "tcp", options.tls)
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "tcp", find_files_of_checks(checks), outlook)
     return evolve(described, problems=tuple(problems))

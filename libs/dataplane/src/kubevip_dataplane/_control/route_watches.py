@@ -23,6 +23,7 @@ class _Layout(NamedTuple):
     backends: tuple[Backend, ...]
     used: int
     routes: Mapping[str, set[str]]
+    exempt: frozenset[str]
 
 
 class RouteWatches:
@@ -79,6 +80,10 @@ class RouteWatches:
         """Return the keys of each route's backends, by the route's name; nothing for a listener without routes."""
         return self._layout().routes
 
+    def exempt_backends(self) -> frozenset[str]:
+        """Return the keys of the backends that have `check: false`."""
+        return self._layout().exempt
+
     def wire_backends(self) -> dict[str, Message]:
         """Encode the backends for a listener in a worker, by key and in that order."""
         wired: dict[str, Message] = {}
@@ -127,7 +132,8 @@ class RouteWatches:
                 by_key = dict(sorted(by_key.items(), key=lambda item: self._position_of(item[1])))
             backends = tuple(by_key.values())
             used = sum(1 for it in backends if it.weight)
-            known = self._known_layout = _Layout(made_of, by_key, backends, used, dict(self._find_routes()))
+            exempt = frozenset(key for key, it in by_key.items() if not it.is_checked)
+            known = self._known_layout = _Layout(made_of, by_key, backends, used, dict(self._find_routes()), exempt)
         return known
 
     def _position_of(self, backend: Backend) -> int:

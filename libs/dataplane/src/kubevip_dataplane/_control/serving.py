@@ -197,8 +197,11 @@ class ServedListener:
         setup, reports = self._setup, self._reports.values()
         backends = setup.watch.backends()
         down: dict[str, str] = {}
-        for some in (*(report.down for report in reports), setup.watch.down()):
-            down.update(some)
+        for report in reports:
+            down.update(report.down)
+        for key in down.keys() & setup.watch.exempt_backends():
+            del down[key]
+        down.update(setup.watch.down())
         counts_requests = "latencyBounds" in setup.options
         outage = setup.find_outage()
         problems = (report.problem for report in reports if report.problem)

@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 _SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
 
 #: The settings that say when a backend is asked. A backend that passed before they changed has still passed.
-_SCHEDULE = ("intervalSeconds", "timeoutSeconds", "rise", "fall", "closeConnections")
+_SCHEDULE = (
+    *("intervalSeconds", "retrySeconds", "downSeconds", "timeoutSeconds", "connectSeconds"),
+    *("rise", "fall", "closeConnections"),
+)
 
 
 class BackendWatch:
@@ -221,7 +224,7 @@ class BackendWatch:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
         before, self._is_wired = self._checked, False
         used = () if self._check is None else self._by_key if self.uses_drained else self._used
-        self._checked = {*used} - self._resolved.unknown.keys()
+        self._checked = {key for key in used if self._by_key[key].is_checked} - self._resolved.unknown.keys()
         self._answered &= self._checked
         self._ill = {key: reason for key, reason in self._ill.items() if key in self._checked}
         inherited = self._pool.predecessors.results(self._question)

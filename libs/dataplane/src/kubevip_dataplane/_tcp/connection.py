@@ -41,6 +41,9 @@ class Connection:
         "target",
     )
 
+    can_splice = True
+    """Whether the bytes of the backend reach the client unchanged."""
+
     def __init__(self, listener: BalancedListener[TcpSettings], sock: Socket, host: str) -> None:
         self._listener, self._host = listener, host
         self.origin: Origin | None = None
@@ -112,7 +115,7 @@ class Connection:
             return False
         self.target, self.deadline = target, listener.resources.loop.now + listener.options.connect_seconds
         target.connections += 1
-        self._server = End(self, sock, listener.resources)
+        self._server = End(self, sock, listener.resources, self.can_splice)
         self._server.watch(WATCH_ALL)
         listener.connecting[self] = None
         return True

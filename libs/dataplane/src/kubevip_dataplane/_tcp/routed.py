@@ -114,10 +114,13 @@ class RoutedConnection(Connection):
     def _choose_route(self, name: str) -> None:
         hello, self._hello = self._hello, None
         if hello is not None and not self.is_over:
-            routes = self._listener.options.routes
             self._first = bytes(hello.received)
-            self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove them
-            self._listener.find_backend(self)
+            self._take_route(name)
+
+    def _take_route(self, name: str) -> None:
+        routes = self._listener.options.routes
+        self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove them
+        self._listener.find_backend(self)
 
     @property
     def line(self) -> Hashable:

@@ -9,6 +9,7 @@ from kubevip_dataplane.worker import Settings
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.worker import Message
 
 
@@ -28,11 +29,15 @@ class ServerNames:
 class TcpSettings(Settings):
     """The options of one load balancer."""
 
-    __slots__ = ("proxy_protocol", "routes")
+    __slots__ = ("pem", "proxy_protocol", "routes", "tls")
 
     def __init__(self, wire: Message) -> None:
         super().__init__(wire)
         self.proxy_protocol: Literal["v1", "v2"] | None = wire["proxyProtocol"]
         """The version of the PROXY header for backends; None: they get none."""
+        self.tls: Message | None = wire.get("tls")
+        """The TLS settings for clients; None: their bytes are passed on as they come."""
+        self.pem: Contents = wire.get("pem", {})
+        """The content of the files that `tls` names."""
         self.routes = ServerNames(wire["routes"]) if wire.get("routes") else None
         self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])

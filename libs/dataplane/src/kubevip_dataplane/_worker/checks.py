@@ -6,6 +6,7 @@ Each check is a connection of its own: a backend that is ill may still answer on
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
@@ -48,6 +49,11 @@ class Verdict:
         self.reason = reason
         """Why the backend is down; "": it is up."""
 
+    @property
+    def is_changing(self) -> bool:
+        """Whether the last answer counted towards `rise` or `fall`, and more such answers are needed."""
+        return self._against > 0
+
     def record_answer(self, reason: str) -> bool:
         """Record an answer, "" for a good one, else its fault; return whether it was the first, or changed `reason`."""
         if bool(reason) == bool(self.reason) and self._is_known:
@@ -68,6 +74,8 @@ class CheckSettings(ProbeSettings):
     def __init__(self, wire: Message) -> None:
         super().__init__(wire)
         self.interval_seconds = float(wire["intervalSeconds"])
+        self.retry_seconds: float | None = wire.get("retrySeconds")
+        self.down_seconds: float | None = wire.get("downSeconds")
         self.rise, self.fall = int(wire["rise"]), int(wire["fall"])
 
 
@@ -184,6 +192,7 @@ class _CheckedBackend:
         """How much sooner the second check comes, so that the backends' later checks are spread."""
         self._probe: Probe | None = None
         self._is_stopped = False
+        self._next_at = 0.0  # a timer for any other time is out of date
 
     def await_turn(self) -> None:
         """Check the backend when its turn comes, and again after the interval."""
@@ -194,15 +203,30 @@ class _CheckedBackend:
         if self._is_stopped:
             return
         pause, self.offset_seconds = self._settings.interval_seconds - self.offset_seconds, 0.0
-        self._loop.call_at(self._loop.now + pause, self.await_turn)
+        self._ask_after(pause)
         if self._probe is None:
             self._probe = Probe(self._loop, self._settings, self.target, self._record_answer)
             self._probe.begin()
 
+    def _ask_after(self, seconds: float) -> None:
+        self._next_at = self._loop.now + seconds
+        self._loop.call_at(self._next_at, partial(self._on_timer, self._next_at))
+
+    def _on_timer(self, planned_at: float) -> None:
+        if planned_at == self._next_at:
+            self.await_turn()
+
     def _record_answer(self, reason: str | None) -> None:
         self._probe = None
-        if reason is not None and not self._is_stopped and self.verdict.record_answer(reason):
+        if reason is None or self._is_stopped:
+            return
+        if self.verdict.record_answer(reason):
             self._changed(self.target.key, reason)
+        if self.verdict.is_changing:
+            if self._settings.retry_seconds is not None:
+                self._ask_after(self._settings.retry_seconds)
+        elif reason and self._settings.down_seconds is not None:
+            self._ask_after(self._settings.down_seconds)
 
     def stop(self) -> None:
         self._is_stopped = True

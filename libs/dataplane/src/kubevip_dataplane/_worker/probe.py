@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from kubevip_dataplane._worker.admission.proxy_protocol import encode_header
 from kubevip_dataplane._worker.sockets import new_socket, reset_on_close
+from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,11 +40,13 @@ class Expectation(NamedTuple):
     text: bytes
     highest_status: int | None = None
     """With it, `status` is the lowest of a range."""
+    pattern: Pattern | None = None
+    """With it, a good answer has a match instead of `text`."""
 
     @property
     def needs_answer(self) -> bool:
         """Whether the backend has to send an answer."""
-        return self.is_http or bool(self.text)
+        return self.is_http or bool(self.text) or self.pattern is not None
 
     def judge(self, answer: bytes, *, is_complete: bool) -> str | None:
         """Return "" for a good answer, else its fault; None when that depends on bytes still to come."""
@@ -59,10 +62,21 @@ class Expectation(NamedTuple):
                 status < 400 if self.status is None else self.status <= status <= (self.highest_status or self.status)
             ):
                 return f"it answered {status}"
-            answer = _body_of(answer) if self.text else b""
+            answer = _body_of(answer) if self.text or self.pattern else b""
+        if self.pattern is not None:
+            return _judge_by_pattern(self.pattern, answer, is_complete=is_complete)
         if self.text in answer:
             return ""
         return f"its answer lacks {repr(self.text[:80])[1:]}" if is_complete else None
+
+
+def _judge_by_pattern(pattern: Pattern, answer: bytes, *, is_complete: bool) -> str | None:
+    try:
+        if pattern.search(answer):
+            return ""
+    except SearchTimeoutError:
+        return "expectPattern takes too long for its answer"
+    return "its answer does not match expectPattern" if is_complete else None
 
 
 def _split(response: bytes) -> tuple[bytes, bytes]:
@@ -85,6 +99,12 @@ def _body_of(response: bytes) -> bytes:
     return b"".join(pieces)
 
 
+def _read_expectation(wire: Message, *, is_http: bool = False) -> Expectation:
+    text = bytes.fromhex(wire.get("expectHex", ""))
+    pattern = Pattern(wire["expectPattern"]) if wire.get("expectPattern") else None
+    return Expectation(is_http, wire.get("status"), text, wire.get("highestStatus"), pattern)
+
+
 class ProbeSettings:
     """How to reach a backend, the request to send, and the expected answer.
 
@@ -98,11 +118,14 @@ class ProbeSettings:
         self._context: SSLContext | None = None
         self.certificate: tuple[str, str] | None = self._backend_tls.get("certificate")
         """The files of the client certificate and of its key."""
-        self.expectation = Expectation(
-            self._is_http, wire.get("status"), bytes.fromhex(wire.get("expectHex", "")), wire.get("highestStatus")
-        )
+        self.expectation = _read_expectation(wire, is_http=self._is_http)
+        steps: list[Message] = wire.get("then") or []
+        self.further_steps = [(bytes.fromhex(it["sendHex"]), _read_expectation(it)) for it in steps]
+        """The bytes to send and the expected answer of each step after the first."""
         self.timeout_seconds = float(wire["timeoutSeconds"])
-        self.is_dialogue = self._is_http or bool(self._send or self.expectation.text)
+        self.connect_seconds: float | None = wire.get("connectSeconds")
+        """The time for the connection, after which `timeout_seconds` begins; None: that covers both."""
+        self.is_dialogue = bool(self._send or self.further_steps) or self.expectation.needs_answer
         """Whether the backend has to do more than to accept or encrypt a connection."""
 
     def address_of(self, target: Target) -> tuple[str, int]:
@@ -147,6 +170,9 @@ class ProbeSettings:
         """Return the request for `target`."""
         if not self._is_http:
             return self._send
+        if self._send:
+            host = f"[{target.name}]" if ":" in target.name else target.name
+            return self._send.replace(b"${backend}", f"{host}:{self.address_of(target)[1]}".encode())
         name = self.server_name_of(target) if self._is_encrypted(target) else target.name
         host = self._wire.get("host") or (f"[{name}]" if ":" in name else name)
         line = f"{self._wire.get('method', 'GET')} {self._wire['path']} HTTP/1.1"
@@ -165,8 +191,10 @@ class Probe:
         self._context: SSLContext | None = None
         self._fd = -1
         self._is_over = self._is_connected = False
+        self._expectation = settings.expectation
+        self._further_steps = iter(settings.further_steps)
         self.answer = b""
-        """The bytes that the backend has sent so far."""
+        """The bytes that the backend has sent since the last request."""
         self.is_timed_out = False
 
     def begin(self) -> None:
@@ -184,7 +212,10 @@ class Probe:
         self._sock, self._fd = sock, sock.fileno()
         sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
         self._loop.add(self._fd, self, _WATCH)
-        self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
+        if self._settings.connect_seconds is None:
+            self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
+        else:
+            self._loop.call_at(self._loop.now + self._settings.connect_seconds, self._time_out_connection)
 
     def on_events(self, events: int) -> None:
         """Go on after the connection was made, or the backend has answered."""
@@ -202,6 +233,8 @@ class Probe:
             self.end(os.strerror(code).lower() if code else "it ended the connection")
             return
         self._is_connected = True
+        if self._settings.connect_seconds is not None:
+            self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
         if header := self._settings.header_for(self._target, sock):
             sock.send(header)
         if self._context is None:
@@ -228,10 +261,26 @@ class Probe:
         assert self._sock is not None
         if request := self._settings.request_for(self._target):
             self._sock.send(request)  # the buffer of a new socket takes all of it
-        if self._settings.expectation.needs_answer:
+        if self._expectation.needs_answer:
             self._read()
         else:
-            self.end("")
+            self._go_on(is_complete=False)
+
+    def _go_on(self, *, is_complete: bool) -> None:
+        """Take the steps whose answers have come. End the probe after the last step, or at a bad answer."""
+        assert self._sock is not None
+        while (reason := self._judge(is_complete=is_complete)) == "":
+            if (step := next(self._further_steps, None)) is None:
+                break
+            request, self._expectation = step
+            if request:
+                self.answer = b""
+                self._sock.send(request)
+        if reason is not None:
+            self.end(reason)
+
+    def _judge(self, *, is_complete: bool) -> str | None:
+        return self._expectation.judge(self.answer, is_complete=is_complete) if self._expectation.needs_answer else ""
 
     def _read(self) -> None:
         assert self._sock is not None
@@ -245,18 +294,23 @@ class Probe:
             error = caught
         if error is not None and not self.answer:
             self._fail(error)
-        elif (reason := self._settings.expectation.judge(self.answer, is_complete=is_complete)) is not None:
-            self.end(reason)
+        else:
+            self._go_on(is_complete=is_complete)
 
     def _fail(self, error: OSError) -> None:
         self.end((error.strerror or str(error)).lower())
+
+    def _time_out_connection(self) -> None:
+        if not self._is_connected:
+            self.is_timed_out = True
+            self.end(f"no connection within {self._settings.connect_seconds:g} s")
 
     def _time_out(self) -> None:
         if self._is_over:
             return
         self.is_timed_out = True
         if self.answer:
-            self.end(self._settings.expectation.judge(self.answer, is_complete=True))
+            self.end(self._judge(is_complete=True))
         else:
             self.end(f"no answer within {self._settings.timeout_seconds:g} s")
 

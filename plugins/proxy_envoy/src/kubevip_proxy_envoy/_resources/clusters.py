@@ -26,6 +26,9 @@ _OVERPROVISIONING = 1_000_000
 #: How much of a body is searched for the expected text, and how long an unused connection stays: as in `proxy: http`.
 _ANSWER_BYTES, _IDLE_SECONDS = 64 << 10, 60.0
 
+#: Envoy's own limit for the headers of a response over HTTP/2; over HTTP/1.1 it is 80.
+_RESPONSE_HEADER_KIB = 60
+
 
 def cluster(
     name: str,
@@ -104,6 +107,7 @@ def _endpoint(backend: Backend, options: EnvoyOptions, check: BackendCheck) -> R
             "health_check_config": {
                 "hostname": check.host or (f"[{name}]" if ":" in name else name),
                 "port_value": check.port or 0,
+                "disable_active_health_check": not backend.is_checked,
             },
         },
         "load_balancing_weight": backend.weight,
@@ -116,7 +120,11 @@ def _protocol(options: EnvoyOptions) -> Resource:
     version: Resource = {"http_protocol_options": {"enable_trailers": True}}
     if options.http2:
         version = {"http2_protocol_options": {}}
-    common = {"idle_timeout": span(_IDLE_SECONDS), "max_headers_count": MOST_FIELDS}
+    common: Resource = {"idle_timeout": span(_IDLE_SECONDS), "max_headers_count": MOST_FIELDS}
+    if options.max_header_kib > _RESPONSE_HEADER_KIB:
+        common["max_response_headers_kb"] = options.max_header_kib
+    if not options.reuse_connections:
+        common["max_requests_per_connection"] = 1
     return {f"envoy.{kind}": typed(kind, explicit_http_config=version, common_http_protocol_options=common)}
 
 

@@ -5,13 +5,14 @@ HTTP/3 comes by UDP, which those workers do not pass on: for that Envoy itself l
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
 from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, typed
 from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from kubevip_dataplane.options import FrontTls
@@ -38,8 +39,9 @@ def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log:
             "allow_absolute_url": True,
             "allow_custom_methods": True,
             "enable_trailers": True,
+            "ignore_http_11_upgrade": _match_all_but(_UPGRADES),  # else Envoy answers 403 (RFC 9110 7.8)
         }
-        manager = _connection_manager(name, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
+        manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
         made: Resource = {"filters": [manager]}
         if options.tls is not None:
             made["transport_socket"] = {"name": "tls", "typed_config": _context(options.tls, files, "h2", "http/1.1")}
@@ -74,7 +76,7 @@ def quic_listener(
         "transport_sockets.quic.v3.QuicDownstreamTransport",
         downstream_tls_context=_context(options.tls, files, "h3"),
     )
-    manager = _connection_manager(cluster, log, False, codec_type="HTTP3", http3_protocol_options={})
+    manager = _connection_manager(cluster, options, log, False, codec_type="HTTP3", http3_protocol_options={})
     return typed(
         "config.listener.v3.Listener",
         name=name,
@@ -85,7 +87,22 @@ def quic_listener(
     )
 
 
-def _connection_manager(name: str, log: Path, is_trusted: bool, **fields: Any) -> Resource:
+def _match_all_but(words: Sequence[str]) -> list[Resource]:
+    """Return matchers for every text that is none of `words`, in any case.
+
+    Envoy's regular expressions have no negation and must be short. So there is one for each beginning of a word: it
+    matches the texts that part from all words after that beginning.
+    """
+    words = [it.lower() for it in words]
+    patterns: list[str] = []
+    for start in sorted({word[:size] for word in words for size in range(len(word) + 1)}):
+        following = "".join(word[len(start) : len(start) + 1] for word in words if word.startswith(start))
+        other = f"[^{re.escape(following)}].*" if following else ".+"
+        patterns.append(f"(?i){re.escape(start)}({other}){'' if start in words else '?'}")
+    return [{"safe_regex": {"regex": it}} for it in patterns]
+
+
+def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted: bool, **fields: Any) -> Resource:
     line = {"text_format_source": {"inline_string": f"{name} {_LOG_LINE}\n"}}
     return extension(
         "http",
@@ -94,6 +111,7 @@ def _connection_manager(name: str, log: Path, is_trusted: bool, **fields: Any) -
         use_remote_address=True,
         xff_num_trusted_hops=int(is_trusted),  # with 1 it keeps the proxy's X-Forwarded-Proto
         normalize_path=False,
+        max_request_headers_kb=options.max_header_kib,
         request_headers_timeout="10s",
         common_http_protocol_options={"idle_timeout": "60s", "max_headers_count": MOST_FIELDS},
         upgrade_configs=[{"upgrade_type": protocol} for protocol in _UPGRADES],

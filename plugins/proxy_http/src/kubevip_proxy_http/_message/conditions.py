@@ -1,10 +1,11 @@
-"""The conditions of routes: tests of one part of a request. Each takes a time that is linear in that part."""
+"""The conditions of routes: tests of one part of a request. Each takes a linear or a limited time."""
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane.patterns import Pattern
 from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, read_loosely
 
 if TYPE_CHECKING:
@@ -38,10 +39,10 @@ class Condition:
     ) -> None:
         self.part, self._is_negated = part, is_negated
         encoded = [normalize_escapes(encode_path(it)) if part == "path" else it.encode() for it in texts]
-        self._fits = _make_test(test, encoded, ignores_case)
-        self._fits_loosely = (
-            _make_test(test, map(read_loosely, encoded), ignores_case) if part == "path" else self._fits
-        )
+        self._fits = _make_search(texts, ignores_case) if test == "matches" else _make_test(test, encoded, ignores_case)
+        self._fits_loosely = self._fits
+        if part == "path" and test != "matches":
+            self._fits_loosely = _make_test(test, map(read_loosely, encoded), ignores_case)
         self._has_source = has_source
         self._lines = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
         self.anchors = encoded if part == "path" and test in ("is", "begins") and not is_negated else None
@@ -65,6 +66,11 @@ class Condition:
         else:
             for line in self._lines(request.fields.lines):
                 yield from (value.strip(b" \t") for value in _values(line) or (b"",))
+
+
+def _make_search(texts: Iterable[str], ignores_case: bool) -> Callable[[bytes], bool]:
+    patterns = [Pattern(it, ignores_case=ignores_case) for it in texts]
+    return lambda text: any(it.search(text) for it in patterns)
 
 
 def _make_test(test: str, texts: Iterable[bytes], ignores_case: bool) -> Callable[[bytes], bool]:

@@ -201,9 +201,12 @@ class FieldEdits:
     """Replaces the fields of `values`, leaves out those of `removed`, and adds those of `added`; `then` follows.
 
     Case does not count in a name, and "_" counts as "-": CGI and WSGI read both spellings as one field.
+
+    :param of_client: the names of fields that are set to the client's address.
+    :param ends_connection: a request gets `Connection: close`.
     """
 
-    __slots__ = ("_added", "_old", "_then")
+    __slots__ = ("_added", "_of_client", "_old", "_then", "ends_connection")
 
     def __init__(
         self,
@@ -211,12 +214,19 @@ class FieldEdits:
         removed: Iterable[str],
         added: Mapping[str, str] | None = None,
         then: FieldEdits | None = None,
+        *,
+        of_client: Collection[str] = (),
+        ends_connection: bool = False,
     ) -> None:
-        names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed))
+        names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed, *of_client))
         self._old, self._then = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode()), then
         self._added = "".join(f"\r\n{name}: {it}" for name, it in (*values.items(), *(added or {}).items())).encode()
+        self._of_client = [f"\r\n{name}: ".encode() for name in of_client]
+        self.ends_connection = ends_connection
 
-    def apply(self, lines: bytes) -> bytes:
-        """Return the edited field lines; each line has the CRLF before it."""
+    def apply(self, lines: bytes, client: str = "") -> bytes:
+        """Return the edited field lines; each line has the CRLF before it. `client` is the client's address."""
         lines = self._old.sub(b"", lines) + self._added
-        return lines if self._then is None else self._then.apply(lines)
+        for start in self._of_client:
+            lines += start + client.encode("latin-1")
+        return lines if self._then is None else self._then.apply(lines, client)

@@ -105,7 +105,9 @@ class Forwarding:
         else:
             lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
         if self.edits is not None:
-            lines = self.edits.apply(lines)
+            lines = self.edits.apply(lines, self.source)
+            if self.edits.ends_connection and not upgrade_of(fields) and not fields.signs_in:
+                lines += b"\r\nConnection: close"
         if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
         self._passed = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")

@@ -7,8 +7,7 @@ import re
 from kubevip_proxy_http._message.fields import Fields, read_fields, without_fields
 from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused
 
-#: The default limits of a request line, and of a whole head without its end, in bytes.
-MOST_LINE_BYTES = 8 << 10
+#: The default limit of the first line and the headers together, in bytes.
 MOST_HEAD_BYTES = 32 << 10
 
 _request_line = re.compile(rb"(?!CONNECT )(" + TOKEN + rb") ([!-~]+) HTTP/1\.([0-9])(?=\r\n)").match
@@ -85,8 +84,6 @@ class RequestReader:
             raise _wrong_line(data)
         method, target, minor = line.groups()
         start = line.end()
-        if start > MOST_LINE_BYTES:
-            raise Refused(414, f"a request line of more than {MOST_LINE_BYTES} bytes")
         lines = data[start:end]
         if lines != self._lines:
             self._fields = read_fields(lines)
@@ -169,8 +166,8 @@ def _remove_framing(response: Response) -> None:
 
 def _check_size(data: bytes, end: int, most_bytes: int) -> None:
     """Refuse a head that is too long, however much of it has come."""
-    if len(data) > MOST_LINE_BYTES and data.find(b"\n", 0, MOST_LINE_BYTES + 2) < 0:
-        raise Refused(414, f"a request line of more than {MOST_LINE_BYTES} bytes")
+    if len(data) > most_bytes and data.find(b"\n", 0, most_bytes + 2) < 0:
+        raise Refused(414, f"a request line of more than {most_bytes} bytes")
     if (len(data) if end < 0 else end) > most_bytes:
         raise Refused(431, f"a header of more than {most_bytes} bytes")
 

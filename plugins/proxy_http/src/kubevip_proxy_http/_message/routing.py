@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.paths import (
     encode_path,
@@ -54,11 +55,36 @@ class Answer(NamedTuple):
         return Refused(self.status, "", location, (self.content_type.encode(), self.text.encode(errors="replace")))
 
 
+class Rewrite:
+    """Changes the paths that match `pattern`; see `kubevip_proxy_http._route_config.Rewrite`."""
+
+    __slots__ = ("_pattern", "_pieces")
+
+    def __init__(self, pattern: str, to: str) -> None:
+        self._pattern = Pattern(pattern)
+        self._pieces = re.split(rb"\\([1-9])", to.encode())  # texts and numbers of groups, in turns
+
+    def apply(self, path: bytes) -> bytes:
+        """Return the new path.
+
+        :raises Refused: when a group makes a dot segment, by which the request would leave the path of `to`.
+        """
+        if (found := self._pattern.search(path)) is None:
+            return path
+        path = b"".join((found[int(it)] or b"") if index % 2 else it for index, it in enumerate(self._pieces))
+        path = path if path.startswith(b"/") else b"/" + path
+        loose = read_loosely(path)
+        if remove_dot_segments(loose) != loose:
+            raise _ambiguous()
+        return path
+
+
 class Route:
     """A route: the requests to `host` ("*.example.org": below it; "": any) whose path is `path` or below.
 
     :param backends: as "HOST:PORT"; none: the backends that no route names.
     :param prefix: takes the place of `path` in the request that the backend gets; None: the path stays.
+    :param rewrites: change the path instead, one after the other.
     :param admits: returns whether a client's address may send these requests; None: all may.
     :param redirects: whether requests that did not come by HTTPS are redirected to it.
     :param is_guard: the route takes no request, and only `admits` counts.
@@ -68,10 +94,12 @@ class Route:
         "_of_host",
         "_of_others",
         "_of_path",
+        "_rewrites",
         "admits",
         "anchors",
         "answer",
         "backends",
+        "changes_path",
         "host",
         "is_guard",
         "loose_path",
@@ -87,6 +115,7 @@ class Route:
         backends: Iterable[str] = (),
         *,
         prefix: str | None = None,
+        rewrites: Sequence[Rewrite] = (),
         admits: Callable[[str], bool] | None = None,
         redirects: bool = False,
         conditions: Sequence[Condition] = (),
@@ -96,6 +125,8 @@ class Route:
         self.host, self.path = host.lower().removesuffix(".").encode(), normalize_escapes(encode_path(path.rstrip("/")))
         self.loose_path = read_loosely(self.path)
         self.prefix = None if prefix is None else encode_path(prefix.rstrip("/"))
+        self._rewrites = rewrites
+        self.changes_path = prefix is not None or bool(rewrites)
         self.backends, self.admits, self.redirects = frozenset(backends), admits, redirects
         self.answer, self.is_guard = answer, is_guard
         self._of_host = [it for it in conditions if it.part == "host"]
@@ -121,8 +152,12 @@ class Route:
         return not self._of_others or all(it.holds(request, source) for it in self._of_others)
 
     def rewrite(self, path: bytes) -> bytes:
-        """Return `path`, which takes this route, with the prefix in place of the route's own path."""
-        if self.prefix is None or path == b"*":
+        """Return `path`, which takes this route, after the route's rewrites or with its prefix."""
+        if path == b"*":
+            return path
+        for rewrite in self._rewrites:
+            path = rewrite.apply(normalize_escapes(path))
+        if self.prefix is None:
             return path
         depth = self.path.count(b"/")
         return b"/".join((self.prefix, *path.split(b"/", depth + 1)[depth + 1 :])) or b"/"
@@ -198,7 +233,10 @@ class Routes:
         """
         if self._admits is not None and not self._admits(forwarding.source):
             raise _forbidden()
-        route, target = self.find(forwarding.host, request, forwarding.source)
+        try:
+            route, target = self.find(forwarding.host, request, forwarding.source)
+        except SearchTimeoutError:
+            raise Refused(400, "a regular expression of a route takes too long for this request") from None
         if route.redirects and not forwarding.is_encrypted:
             if not (name := _name_of(forwarding.host)):
                 raise Refused(400, "an empty Host")
@@ -222,14 +260,14 @@ class Routes:
         path, mark, query = request.target.partition(b"?")
         if not has_other_spellings(path):
             route = self._first(routes.candidates(path), path, request, source)
-            return route, request.target if route.prefix is None else route.rewrite(path) + mark + query
+            return route, route.rewrite(path) + mark + query if route.changes_path else request.target
         path = remove_dot_segments(path)
         normal, loose = normalize_escapes(encode_path(path.decode("latin-1"))), read_loosely(path)
         resolved = remove_dot_segments(loose)
         route = self._first(routes.candidates(normal), normal, request, source)
         loose_route = self._first(routes.all, resolved, request, source, is_loose=True)
-        if loose_route is not route or (route.prefix is not None and resolved != loose):
-            raise Refused(400, "a path that servers read in different ways")
+        if loose_route is not route or (route.changes_path and resolved != loose):
+            raise _ambiguous()
         return route, route.rewrite(path) + mark + query
 
     def _of_host(self, host: bytes) -> _HostRoutes:
@@ -258,6 +296,10 @@ class Routes:
                     if not self._has_guards:
                         break
         return first or self.default
+
+
+def _ambiguous() -> Refused:
+    return Refused(400, "a path that servers read in different ways")
 
 
 def _forbidden() -> Refused:

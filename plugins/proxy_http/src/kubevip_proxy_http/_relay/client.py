@@ -126,7 +126,7 @@ class Client(Wire):
         elif body:
             self.rest, body = body, b""
         self.is_repeatable = self.left == 0 and request.method in IDEMPOTENT
-        self._is_last = request.is_last or listener.is_closing
+        self._is_last = request.is_last or listener.is_closing or not options.keeps_clients
         target = request.target
         if options.routes is not None:
             try:
@@ -142,6 +142,11 @@ class Client(Wire):
         self._message = forwarding.pass_on(request.method, target, body)
         self._tried, self._why = (), ""
         listener.find_backend(self)
+
+    @property
+    def is_between_requests(self) -> bool:
+        """Whether the client has sent a request before, and nothing of its next one."""
+        return self.began_at > 0 and not self.rest
 
     def _wait_for_head(self, data: bytes) -> None:
         if data.startswith(b"\r\n"):  # empty lines before a request are ignored (RFC 9112 2.2)
@@ -184,7 +189,9 @@ class Client(Wire):
                 server.assign(self, self._message)
                 return True
         self.server = None
-        if not self._tried:
+        if not self.line and listener.routes_all_backends:
+            self.refuse(Refused(404, "no route takes this host and path"))
+        elif not self._tried:
             self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
         else:
             self.refuse(Refused(502, self._why or "no backend accepts connections"))

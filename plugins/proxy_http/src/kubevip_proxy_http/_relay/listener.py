@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Collection, Sequence
 
+    from kubevip_dataplane.certificates import Certificates
     from kubevip_dataplane.worker import Message, Notices, Socket, Target, WorkerResources
     from kubevip_proxy_http._relay.access_log import AccessLog
-    from kubevip_proxy_http._relay.certificates import Certificates
 
 #: Connections to one backend that wait for the next request, and how long they may.
 MOST_IDLE = 256
@@ -53,6 +53,8 @@ class HttpListener(BalancedListener[HttpSettings]):
         self._tallies: dict[str, Tally] = {}
         self._route_tallies: dict[str, Tally] = {}
         self.log: AccessLog | None = None
+        self.routes_all_backends = _are_all_routed(targets, settings)
+        """Whether each backend belongs to a route, so that none is left for other requests."""
         super().__init__(resources, listening, targets, settings, notices)
 
     def edit(self, options: Message) -> None:
@@ -64,9 +66,9 @@ class HttpListener(BalancedListener[HttpSettings]):
         if settings.tls is None:
             self.certificates = None
         else:
-            from kubevip_proxy_http._relay.certificates import Certificates
+            from kubevip_dataplane.certificates import Certificates
 
-            self.certificates = Certificates(settings.tls, settings.pem, self.certificates)
+            self.certificates = Certificates(settings.tls, settings.pem, self.certificates, is_http=True)
         if (backend_tls := BackendTls(settings)).basis != self.backend_tls.basis:
             self.backend_tls = backend_tls
             for target in [it for it in self._idle if it.is_encrypted]:
@@ -99,7 +101,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         options = self.options
         services = (options.service, *options.services.values())
         of_services = (span for it in services for span in (it.idle_seconds, it.response_seconds))
-        return min(options.header_seconds, options.request_seconds, *of_services)
+        return min(options.header_seconds, options.request_seconds, options.keep_alive_seconds, *of_services)
 
     # Choice of a backend
 
@@ -208,6 +210,7 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def set_backends(self, targets: Sequence[Target], drain_seconds: float) -> None:
         """Use `targets` for new requests; reset the requests to removed backends after `drain_seconds`."""
+        self.routes_all_backends = _are_all_routed(targets, self.options)
         super().set_backends(targets, drain_seconds)
         for target in tuple(self._idle):
             if target.key not in self.backends.keys:
@@ -241,3 +244,7 @@ class HttpListener(BalancedListener[HttpSettings]):
             probe.end(None)
         for target in tuple(self._idle):
             self.close_idle(target)
+
+
+def _are_all_routed(targets: Sequence[Target], settings: HttpSettings) -> bool:
+    return bool(settings.routed) and all(target.is_among(settings.routed) for target in targets)

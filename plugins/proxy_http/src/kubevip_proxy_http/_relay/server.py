@@ -51,7 +51,10 @@ class Server(Wire):
         self._listener = listener
         self.target = self.counted_for = target
         self.tally = listener.tally_of(target)
-        self._reader, self.backend_tls = ResponseReader(), listener.backend_tls
+        self._reader, self.backend_tls = (
+            ResponseReader(listener.options.max_response_header_bytes),
+            listener.backend_tls,
+        )
         self.client: Client | None = None
         self.response: Response | None = None
         """The head of the response whose body is coming."""
@@ -192,10 +195,12 @@ class Server(Wire):
         self.response = None
         if response.is_last or self.rest or self.has_hung_up or client.left != 0 or self.unsent:
             self.close()  # no request asked for the bytes after a response
-        elif client.own_servers is None:
+        elif client.own_servers is not None:
+            client.own_servers[self.target.key] = self
+        elif client.service.reuses_connections:
             self._listener.keep(self)
         else:
-            client.own_servers[self.target.key] = self
+            self.close()
         client.on_answered(response.status, self.passed, self.target)
 
     def on_drained(self) -> None:

@@ -11,7 +11,8 @@ from kubevip_dataplane.pem import PLAIN, key_of
 from kubevip_dataplane.worker import Settings, SourceRanges
 from kubevip_proxy_http._message.conditions import Condition
 from kubevip_proxy_http._message.fields import FieldEdits
-from kubevip_proxy_http._message.routing import Answer, Route, Routes
+from kubevip_proxy_http._message.heads import MOST_HEAD_BYTES
+from kubevip_proxy_http._message.routing import Answer, Rewrite, Route, Routes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.worker import Message, Tally
     from kubevip_proxy_http._message.heads import Request
 
-_NO_EDITS: Message = {"set": {}, "remove": (), "add": {}}
+_NO_EDITS: Message = {"set": {}, "remove": (), "add": {}, "clientAddress": ()}
 
 
 class AffinityCookie:
@@ -69,6 +70,7 @@ class Service:
         "request_edits",
         "response_edits",
         "response_seconds",
+        "reuses_connections",
         "rewriting",
         "tally",
     )
@@ -82,6 +84,9 @@ class Service:
         self.has_affinity, self.is_least_first = bool(merged["clientAffinity"]), merged["balance"] == "leastConnections"
         self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
         self.request_edits = _edits(wire["requestHeaders"], then=_edits(own["requestHeaders"]))
+        self.reuses_connections = bool(merged["reuseConnections"])
+        if not self.reuses_connections:
+            self.request_edits = FieldEdits({}, (), then=self.request_edits, ends_connection=True)
         self.response_edits = _edits(own["responseHeaders"], then=_edits(wire["responseHeaders"]))
         self.rewriting: Route | None = None
         """The route, if it replaces a prefix."""
@@ -98,7 +103,10 @@ class HttpSettings(Settings):
         "error_pages",
         "has_ids",
         "header_seconds",
+        "keep_alive_seconds",
+        "keeps_clients",
         "latency_bounds",
+        "max_response_header_bytes",
         "most_header_bytes",
         "pem",
         "request_seconds",
@@ -114,7 +122,11 @@ class HttpSettings(Settings):
         super().__init__(wire)
         self.header_seconds = float(wire["headerSeconds"])
         self.request_seconds = float(wire["requestSeconds"])
+        self.keeps_clients = wire["keepAliveSeconds"] != 0
+        """Whether a client may send more than one request on a connection."""
+        self.keep_alive_seconds = float(wire["keepAliveSeconds"] or self.request_seconds)
         self.most_header_bytes = int(wire["mostHeaderBytes"])
+        self.max_response_header_bytes = max(self.most_header_bytes, MOST_HEAD_BYTES)
         self.has_ids = bool(wire["requestId"])
         self.access_log: tuple[str, str] | None = wire["accessLog"]
         """File and format."""
@@ -149,7 +161,9 @@ def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:
 
 
 def _edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
-    return FieldEdits(wire["set"], wire["remove"], wire["add"], then) if any(wire.values()) else then
+    if not any(wire.values()):
+        return then
+    return FieldEdits(wire["set"], wire["remove"], wire["add"], then, of_client=wire["clientAddress"])
 
 
 def _read_condition(wire: Message) -> Condition:
@@ -164,6 +178,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
             own["path"],
             own["backends"],
             prefix=own["replacePrefix"],
+            rewrites=[Rewrite(*it) for it in own["rewritePath"]],
             admits=_members_of(own["sourceRanges"]),
             redirects=own["redirectToHttps"],
             conditions=[_read_condition(it) for it in own["when"]],
@@ -172,7 +187,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
         )
         service = Service(wire, own)
         service.rewriting = None if route.prefix is None else route
-        if not any(own["requestHeaders"].values()):
+        if not any(own["requestHeaders"].values()) and "reuseConnections" not in own["own"]:
             service.request_edits = default.request_edits  # the same object spares a client's requests a rewrite
         if default.cookie is not None and route.backends and "cookieAffinity" not in own["own"]:
             # Each set of backends needs a cookie of its own, or a browser's requests to two routes undo each other's.

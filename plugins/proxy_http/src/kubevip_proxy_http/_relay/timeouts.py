@@ -31,7 +31,7 @@ def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
     elif client.request is None:
         if client.rest and now - client.since >= options.header_seconds:
             client.on_refused(Refused(408, "the rest of the header did not come"))
-        elif silent_for >= options.request_seconds:
+        elif silent_for >= (options.keep_alive_seconds if client.is_between_requests else options.request_seconds):
             client.close()
     elif server is None or server.response is not None:
         if silent_for >= (HALF_CLOSED_SECONDS if client.has_hung_up else service.idle_seconds):

@@ -360,7 +360,8 @@ class _Reader:
         self, balancer: NativeLoadBalancer, options: Mapping[str, Section], index: int
     ) -> tuple[Backend, ...]:
         found: dict[tuple[str, int], Backend] = {}
-        if not balancer.backends and not any(_answers_itself(it.data) for it in options.values()):
+        routed = [it for section in options.values() for it in _list_backends_of_routes(section.data)]
+        if not balancer.backends and not routed and not any(_answers_itself(it.data) for it in options.values()):
             self._problem(
                 "backends lists nothing: there is nothing to balance over", "loadBalancers", index, "backends"
             )
@@ -369,24 +370,26 @@ class _Reader:
                 if (backend.address, backend.port) in found:
                     self._problem(f"{backend} is a backend already", "loadBalancers", index, "backends", at)
                 found[backend.address, backend.port] = backend
+        for backend in routed:
+            found.setdefault((backend.address, backend.port), backend)
         return tuple(found.values())
 
     def _backends_of(self, entry: NativeBackend, *path: str | int) -> Sequence[Backend]:
         if entry.source is not None:
             return []  # the core adds them
+        plain = Backend(
+            address="", port=entry.port or 0, weight=entry.weight, is_backup=entry.backup, is_checked=entry.check
+        )
         if entry.url is not None:
-            backend = backend_url(entry.url, entry.port)
-            return [evolve(backend, weight=entry.weight, is_backup=entry.backup)]
-        assert entry.port is not None  # checked by its class
+            named = backend_url(entry.url, entry.port)
+            return [evolve(plain, address=named.address, port=named.port, url=named.url)]
         if entry.address is not None:
-            address = str(entry.address)
-            return [Backend(address=address, port=entry.port, weight=entry.weight, is_backup=entry.backup)]
+            return [evolve(plain, address=str(entry.address))]
         assert entry.members is not None  # checked by its class
         members = self.members.get(entry.members)
         if not members and entry.members not in self.listing:
             known = ", ".join(self.listing) or "none"
             self._problem(f"no election {entry.members!r} lists members (there is {known})", *path, "members")
-        plain = Backend(address="", port=entry.port, weight=entry.weight, is_backup=entry.backup)
         addresses = dict.fromkeys(str(it.address) for it in members or ())  # two that share one are reported with them
         return [evolve(plain, address=address) for address in addresses]
 
@@ -414,7 +417,20 @@ def _has_priorities(file: NativeFile, election: str) -> bool:
     return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)
 
 
+def _list_routes(options: Mapping[str, object]) -> list[Mapping[str, object]]:
+    return [cast("Mapping[str, object]", it) for it in _list_at(options, "routes") if isinstance(it, Mapping)]
+
+
 def _answers_itself(options: Mapping[str, object]) -> bool:
     """Return whether a load balancer with these options of its proxy has a use without backends."""
-    routes = [cast("Mapping[str, object]", it) for it in _list_at(options, "routes") if isinstance(it, Mapping)]
-    return bool(options.get("redirectToHttps")) or any("answer" in it for it in routes)
+    return bool(options.get("redirectToHttps")) or any("answer" in it for it in _list_routes(options))
+
+
+def _list_backends_of_routes(options: Mapping[str, object]) -> Iterator[Backend]:
+    """Yield the backends that the routes in a proxy's options name as HOST:PORT. The proxy reports malformed names."""
+    for route in _list_routes(options):
+        for name in _list_at(route, "backends"):
+            with suppress(ValueError):
+                backend = evolve(backend_url(f"http://{name}"), url=None)
+                if str(backend) == name:
+                    yield backend

@@ -119,12 +119,13 @@ class NativeBackend:
     port: Port | None = None
     weight: int = 1
     backup: bool = False
+    check: bool = True
 
     def __attrs_post_init__(self) -> None:
         if sum(way is not None for way in (self.address, self.url, self.members, self.source)) != 1:
             raise ValueError("expected one of address, url, members, source")
         if self.source is not None:
-            if (self.port, self.weight, self.backup) != (None, 1, False):
+            if (self.port, self.weight, self.backup, self.check) != (None, 1, False, True):
                 raise ValueError("source stands alone: it gives the port, the weight and backup of each backend")
             return
         if not 0 <= self.weight <= 256:

@@ -1,0 +1,156 @@
+"""The server certificates of a listener: which of them serve each name, and their TLS contexts.
+
+Standard library only; imported only where something is encrypted, because `ssl` takes 6 MB.
+"""
+
+from __future__ import annotations
+
+import ssl
+from binascii import Error, a2b_base64
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_dataplane.pem import FOLDER, key_of, opened
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import Contents
+    from kubevip_dataplane.tls import TlsSocket
+
+__all__ = ["Certificates", "Identity", "assign_names", "read_identity"]
+
+_BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+
+#: The extension subjectAltName (RFC 5280 4.2.1.6) as an object identifier, and a DNS name in it.
+_SUBJECT_ALT_NAME = bytes((0x06, 0x03, 0x55, 0x1D, 0x11))
+_DNS_NAME = 0x82
+_CRITICAL = bytes((0x01, 0x01, 0xFF))
+_SEQUENCE = 0x30
+
+
+class Identity(NamedTuple):
+    """What a certificate is chosen by: its DNS names in lower case, and the identifier of its key's algorithm."""
+
+    names: Sequence[str]
+    key_type: bytes
+
+
+def assign_names(identities: Sequence[Identity]) -> dict[str, tuple[int, ...]]:
+    """Return the indexes of the certificates that serve each name; under "", those for all other names.
+
+    A name gets its first certificate of each key type, and the client's ciphers decide among these. All other names get
+    the first certificate, together with those that serve its first name.
+    """
+    by_name: dict[str, dict[bytes, int]] = {}
+    for index, identity in enumerate(identities):
+        for name in identity.names:
+            by_name.setdefault(name, {}).setdefault(identity.key_type, index)
+    assigned = {name: tuple((by_name.get(_wildcard_of(name), {}) | own).values()) for name, own in by_name.items()}
+    if identities:
+        assigned[""] = assigned[identities[0].names[0]] if identities[0].names else (0,)
+    return assigned
+
+
+def _wildcard_of(name: str) -> str:
+    return "*." + name.partition(".")[2]
+
+
+class Certificates:
+    """The server certificates, by the name that a client asks for (SNI); the first one is for all others.
+
+    A certificate whose files never were usable is left out. Without the clients' CAs no client is served.
+
+    :param wire: `certificates`, each a pair of files, and the other keys of `tls`.
+    :param before: the certificates until now. Unchanged ones keep their contexts, and so their clients' sessions.
+    :param is_http: whether clients speak HTTP/1.1. With any other protocol they may end without close_notify.
+    """
+
+    def __init__(self, wire: Message, contents: Contents, before: Certificates | None, *, is_http: bool) -> None:
+        self._ca_file: str | None = wire["clientCaFile"]
+        self._is_needed, self._is_http = bool(wire["isClientCertificateNeeded"]), is_http
+        self._least_version, self._ciphers = wire["leastVersion"], wire["ciphers"]
+        self._made: dict[object, ssl.SSLContext] = {}  # by all that they were made of
+        self._by_name: dict[str, ssl.SSLContext] = {}
+        known = {} if before is None else before._made
+        authorities = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
+        pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
+        in_folder = contents.get(key_of((FOLDER, wire["folder"] or "")), [])
+        pairs += [tuple(in_folder[start : start + 2]) for start in range(0, len(in_folder), 2)]
+        identities = [read_identity(texts[0]) for texts in pairs] if authorities != () else []
+        for name, indexes in assign_names(identities).items():
+            chosen = tuple(pairs[index] for index in indexes)
+            basis = (chosen, authorities, self._is_needed, self._least_version, self._ciphers)
+            context = self._made.get(basis) or known.get(basis) or self._load(chosen, contents)
+            context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
+            self._made[basis] = self._by_name[name] = context
+        self.context = self._by_name.get("")
+        """The TLS context that a handshake begins with; None: there is no usable certificate."""
+
+    def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        if self._least_version == "1.3":
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self._ciphers is not None:
+            with suppress(ssl.SSLError):  # `kubevip check` has refused unknown ones; a worker must not end for them
+                context.set_ciphers(self._ciphers)
+        for texts in pairs:  # OpenSSL keeps one chain for each key type
+            with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
+                context.load_cert_chain(cert_file, key_file)
+        if self._is_http:
+            context.set_alpn_protocols(["http/1.1"])
+        else:
+            context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
+        if self._ca_file is not None:
+            with opened([self._ca_file], contents) as (authorities,):
+                context.load_verify_locations(authorities)
+            context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
+        return context
+
+    def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> None:
+        if name:
+            connection.server_name = name = name.lower()
+            found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
+            if found is not None:
+                connection.context = found
+
+
+def read_identity(pem: str) -> Identity:
+    """Return the identity of the first certificate in a PEM file; "*.example.org" stands for itself."""
+    try:
+        der = a2b_base64(pem.partition(_BEGIN)[2].partition(_END)[0])
+        signed = _first_value(_first_value(der))
+        # RFC 5280 4.1: signature, issuer, validity, subject, subjectPublicKeyInfo
+        public_key = [content for tag, content in _values(signed, 0) if tag == _SEQUENCE][4]
+        return Identity(_read_names(signed), _first_value(_first_value(public_key)))
+    except (Error, ValueError, IndexError):
+        return Identity((), b"")
+
+
+def _read_names(der: bytes) -> list[str]:
+    at = der.find(_SUBJECT_ALT_NAME)
+    if at < 0:
+        return []
+    at += len(_SUBJECT_ALT_NAME)
+    if der.startswith(_CRITICAL, at):
+        at += len(_CRITICAL)
+    names = _first_value(_first_value(der[at:]))
+    return [name.decode("ascii", "replace").lower() for tag, name in _values(names, 0) if tag == _DNS_NAME]
+
+
+def _first_value(der: bytes) -> bytes:
+    return next(_values(der, 0), (0, b""))[1]
+
+
+def _values(der: bytes, at: int) -> Iterator[tuple[int, bytes]]:
+    """Yield tag and content of the values that stand one after the other (X.690 8.1)."""
+    while at + 2 <= len(der):
+        tag, length = der[at], der[at + 1]
+        at += 2
+        if length & 0x80:
+            size = length & 0x7F
+            length = int.from_bytes(der[at : at + size], "big")
+            at += size
+        yield tag, der[at : at + length]
+        at += length

@@ -1,0 +1,79 @@
+"""A TCP load balancer that terminates TLS; real sockets, time set by hand."""
+
+import os
+import socket
+import ssl
+from contextlib import suppress
+
+import pytest
+from tests.plugins.proxy_http.authority import Authority
+from tests.plugins.proxy_http.test_tls import TlsPeer
+
+from kubevip_dataplane.options import Certificate, WorkerTls
+from kubevip_dataplane.pem import key_of, read_pem
+
+from .bench import Server, is_readable
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return Authority(tmp_path)
+
+
+@pytest.fixture
+def keys(authority):
+    certificates = tuple(Certificate(cert_file=authority.issue(it)) for it in ("a.example", "b.example"))
+    pem = {key_of(it.files): read_pem(it.files) for it in certificates}
+    return {"tls": WorkerTls(certificates=certificates).wire(), "pem": pem}
+
+
+def connect(bench, authority, name="a.example"):
+    sock = bench.client()
+    client = TlsPeer(bench, sock, authority.client(), name)
+    client.shake()
+    return sock, client
+
+
+def test_backend_of_the_server_name_gets_plain_bytes(make_bench, authority, keys):
+    default, named = Server(), Server()
+    routes = [{"serverName": "b.example", "backends": [named.target().key]}]
+    bench = make_bench([default, named], routes=routes, proxyProtocol="v1", **keys)
+    for name, server in (("a.example", default), ("b.example", named)):
+        sock, client = connect(bench, authority, name)
+        taken = bench.taken(server)
+        taken.send(b"220 first\n")
+        assert client.receive(b"\n") == b"220 first\n"
+        client.send(b"hello")
+        sent = f"PROXY TCP4 127.0.0.1 {bench.place[0]} {sock.getsockname()[1]} {bench.place[1]}\r\nhello".encode()
+        assert bench.read(taken, len(sent)) == sent
+
+
+def test_long_answer_follows_the_end_of_a_request(make_bench, authority, keys):
+    """The client ends without close_notify, as many do."""
+    server = Server()
+    bench = make_bench([server], **keys)
+    sock, client = connect(bench, authority)
+    client.send(b"get")
+    sock.shutdown(socket.SHUT_WR)
+    taken = bench.taken(server)
+    assert (bench.read(taken, 3), bench.end_of(taken)) == (b"get", "FIN")
+    answer = os.urandom(4 << 20)
+    unsent, received = memoryview(answer), bytearray()
+    while len(received) < len(answer):
+        with suppress(BlockingIOError):
+            unsent = unsent[taken.send(unsent) :]
+        received += client.do(lambda: client.tls.read(65536))
+    taken.close()
+    assert (received == answer, client.do(client.tls.read)) == (True, b"")
+    bench.until(lambda: bench.connections() == 0)
+
+
+def test_client_without_a_handshake_reaches_no_backend(make_bench, authority, keys):
+    server = Server()
+    bench = make_bench([server], **keys)
+    silent, plain = bench.client(), bench.client()
+    plain.send(b"GET / HTTP/1.1\r\n\r\n")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect(bench, authority, "unknown.example")
+    bench.advance(11)
+    assert (bench.end_of(silent), bench.connections(), is_readable(server.listening)) == ("RST", 0, False)
