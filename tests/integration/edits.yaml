@@ -82,9 +82,13 @@ core:
     backends.0.address: 10.0.1.4
     backends.0.port: 8081
     backends.0.url & backends.0.address & backends.0.port: ["http://10.0.1.3:8080", null, null]
-    healthCheck.type: tcp
+    backends.0.check: false
+    healthCheck.type & backends.0.check: [tcp, true]
     healthCheck.interval: 20s
+    healthCheck.retryInterval: 10s
+    healthCheck.downInterval: 30s
     healthCheck.timeout: 15s
+    healthCheck.connectTimeout: 15s
     healthCheck.rise: 1
     healthCheck.fall: 2
     healthCheck.closeConnections: true
@@ -94,7 +98,13 @@ core:
     healthCheck.expect: "200"
     healthCheck.sendHex & healthCheck.send: ["47 20 2f 0d0a0d0a", null]
     healthCheck.expectHex & healthCheck.expect: ["6f6b", null]
-    healthCheck.path & healthCheck.type & healthCheck.sendHex: [/healthz, http, null]
+    healthCheck.expectPattern & healthCheck.expectHex: [o+k, null]
+    healthCheck.then.0.expect: ok
+    healthCheck.then.0.expectHex & healthCheck.then.0.expect: ["6f6b", null]
+    healthCheck.then.0.expectPattern & healthCheck.then.0.expectHex: [o+k, null]
+    healthCheck.then.1.send: "\r\n"
+    healthCheck.then.1.sendHex & healthCheck.then.1.send: ["0a", null]
+    healthCheck.path & healthCheck.type & healthCheck.sendHex & healthCheck.then: [/healthz, http, null, null]
     healthCheck.status: 200
     healthCheck.method: OPTIONS
     healthCheck.host: backend.example
@@ -146,6 +156,18 @@ proxies:
     routes.0.backends & /loadBalancers.0.backends.1: [["10.0.1.5:8080"], {address: 10.0.1.5, port: 8080}]
     routes.0.name: git
     routes.0.healthCheck: {type: tcp}
+- of: proxy tcp options
+  at: loadBalancers.0.tcp
+  tls: true
+  start: {tls.certificates: [{certFile: $shop}]}
+  edits:
+    tls.certificates.0.certFile: $other
+    tls.certificates.0.keyFile: $other2
+    tls.clientCaFile: $ca
+    tls.clientCertificate: optional
+    tls.leastVersion: "1.3"
+    tls.ciphers: ECDHE+AESGCM
+    tls.certificateFolder: $folder
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}
 - of: proxy http options
   at: loadBalancers.0.http
@@ -156,6 +178,8 @@ proxies:
     requestTimeout: 2m
     responseTimeout: 2m
     maxHeaderBytes: 65536
+    keepAliveTimeout: 3m
+    reuseConnections: false
     cookieAffinity: server
     routes.0.backends: ["10.0.1.3:8080"]
     routes.0.host: shop.example
@@ -174,6 +198,7 @@ proxies:
     accessLog.file: $log
     accessLog.format: json
     requestHeaders.add: {Via: shop}
+    requestHeaders.clientAddress: [X-Real-IP]
     responseHeaders.add: {Via: shop}
     errorPages.0.status & errorPages.0.text: [503, away]
     errorPages.0.text: back soon
@@ -185,6 +210,9 @@ proxies:
     routes.0.cookieAffinity: shop
     routes.0.clientAffinity: false
     routes.0.balance: roundRobin
+    routes.0.reuseConnections: true
+    routes.0.rewritePath.0.pattern & routes.0.rewritePath.0.to & routes.0.replacePrefix: [^/shop, /v3, null]
+    routes.0.rewritePath.0.to: /v4
     routes.0.connectTimeout: 15s
     routes.0.responseTimeout: 3m
     routes.0.idleTimeout: 3h
@@ -195,7 +223,8 @@ proxies:
     routes.0.when.0.begins & routes.0.when.0.is: [[G], null]
     routes.0.when.0.ends & routes.0.when.0.begins: [[T], null]
     routes.0.when.0.contains & routes.0.when.0.ends: [[E], null]
-    routes.0.when.0.hasLabels & routes.0.when.0.contains: [[GET], null]
+    routes.0.when.0.matches & routes.0.when.0.contains: [[^G], null]
+    routes.0.when.0.hasLabels & routes.0.when.0.matches: [[GET], null]
     routes.0.when.0.ignoreCase: true
     routes.0.when.0.negate & routes.0.when.0.hasLabels: [true, [POST]]
     routes.0.when.0.field & routes.0.when.0.of: [User-Agent, field]
@@ -250,6 +279,8 @@ envoy:
     idleTimeout: 2h
     maxConnections: 5000
     balance: leastConnections
+    maxHeaderBytes: 100000
+    reuseConnections: false
     trustedProxies: [10.9.0.0/24]
     http3: true
 - of: proxy envoy options

@@ -5,7 +5,7 @@ from ipaddress import ip_network
 import pytest
 from tests.libs.dataplane.bench import Server
 
-from kubevip_proxy_http._config import Headers, Route
+from kubevip_proxy_http._config import RequestHeaders, Route
 
 from .bench import GET, OK
 
@@ -57,7 +57,7 @@ def test_keep_alive_timeout_of_zero_ends_with_the_response(make_bench):
 @pytest.mark.parametrize(("trusted", "named"), [((), b"127.0.0.1"), ((ip_network("127.0.0.0/8"),), b"192.0.2.7")])
 def test_header_gets_the_address_of_the_client(make_bench, trusted, named):
     server = Server()
-    bench = make_bench([server], request_headers=Headers(client_address=("X-Real-IP",)), trusted_proxies=trusted)
+    bench = make_bench([server], request_headers=RequestHeaders(client_address=("X-Real-IP",)), trusted_proxies=trusted)
     claims = b"x_real_ip: forged\r\nX-Forwarded-For: 192.0.2.7" + END
     request = exchange(bench, bench.client(), server, GET[:-2] + claims)[1]
     assert (b"\r\nX-Real-IP: %b\r\n" % named in request, b"forged" in request) == (True, False)

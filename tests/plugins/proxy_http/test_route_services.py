@@ -367,7 +367,7 @@ def test_patterns_choose_a_route_and_rewrite_its_path(target, result):
         ({"rewritePath": [{"pattern": "(a)", "to": r"/\2"}]}, "names a group that the pattern lacks"),
         ({"rewritePath": [{"pattern": "a", "to": "/b c"}]}, "expected a path without a query"),
         ({"rewritePath": [{"pattern": "a", "to": "/b"}], "replacePrefix": "/"}, "keep one of them"),
-        ({"responseHeaders": {"clientAddress": ["X-Real-IP"]}}, "clientAddress is for requestHeaders"),
+        ({"responseHeaders": {"clientAddress": ["X-Real-IP"]}}, "clientAddress"),
         ({"requestHeaders": {"clientAddress": ["Content-Length"]}}, "cannot be changed"),
     ],
 )

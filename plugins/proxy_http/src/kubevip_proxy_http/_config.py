@@ -22,7 +22,7 @@ from kubevip_dataplane.options import (
     wire_check,
 )
 from kubevip_dataplane.options import WorkerTls as FrontTls
-from kubevip_proxy_http._route_config import Headers, Route, check_content, find_bad_cookie
+from kubevip_proxy_http._route_config import Headers, RequestHeaders, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -123,7 +123,7 @@ class HttpOptions(RelayOptions):
     """Whether requests that did not come by HTTPS are redirected to it: GET and HEAD by a 301, others by a 308."""
     https_port: int = 443
     """The port that requests are redirected to."""
-    request_headers: Headers = field(factory=Headers)
+    request_headers: RequestHeaders = field(factory=RequestHeaders)
     """Fields that are set and removed in each request, after the proxy has added its own."""
     response_headers: Headers = field(factory=Headers)
     """Fields that are set and removed in each response, the proxy's own included."""
@@ -155,9 +155,6 @@ class HttpOptions(RelayOptions):
         problems += find_disagreements("backendTls", ((it.backends, it.backend_tls) for it in self.routes))
         if self.keep_alive_timeout is not None and self.keep_alive_timeout < 0:
             problems.append("keepAliveTimeout: expected 0 s or more")
-        of_responses = (self.response_headers, *(route.response_headers for route in self.routes))
-        if any(it.client_address for it in of_responses if it is not None):
-            problems.append("responseHeaders: clientAddress is for requestHeaders")
         if self.route_order != "written" and any(route.when for route in self.routes):
             problems.append(
                 "routes: when needs `routeOrder: written`, because no condition is more specific than another"
@@ -267,7 +264,8 @@ def _condition(condition: Condition) -> Message:
 
 def _headers(headers: Headers) -> Message:
     replaced, added = ({name: str(value).strip() for name, value in it.items()} for it in (headers.set, headers.add))
-    return {"set": replaced, "remove": headers.remove, "add": added, "clientAddress": headers.client_address}
+    of_client = headers.client_address if isinstance(headers, RequestHeaders) else ()
+    return {"set": replaced, "remove": headers.remove, "add": added, "clientAddress": of_client}
 
 
 def _back(tls: BackendTls) -> Message:

@@ -31,17 +31,15 @@ class Headers:
     """Names of fields that are left out."""
     add: Mapping[str, str | int] = field(factory=dict[str, str | int])
     """Fields by name; each comes in addition to the fields of that name."""
-    client_address: tuple[str, ...] = ()
-    """Names of request headers that are set to the client's address, such as `X-Real-IP`."""
 
     def __attrs_post_init__(self) -> None:
         problems: list[str] = []
-        for name in (*self.set, *self.remove, *self.add, *self.client_address):
+        for name in (*self.set, *self.remove, *self.add):
             if not re.fullmatch(TOKEN.decode(), name):
                 problems.append(f"expected the name of a field, like X-Frame-Options, got {name[:80]!r}")
             elif name.lower().replace("_", "-") in _FRAMING:
                 problems.append(f"{name} cannot be changed: the proxy writes it for each connection")
-        if any(name.lower() == "host" for name in (*self.remove, *self.add, *self.client_address)):
+        if any(name.lower() == "host" for name in (*self.remove, *self.add)):
             problems.append("Host cannot be removed or added; set it instead")
         if len({name.lower() for name in self.set}) < len(self.set):
             problems.append("set names a field twice; upper and lower case are the same there")
@@ -50,6 +48,18 @@ class Headers:
                 problems.append(f"the value of {name[:80]!r} has a line break or another control character")
         if problems:
             raise ValueError("; ".join(problems))
+
+
+@frozen(kw_only=True)
+class RequestHeaders(Headers):
+    """Changes to the headers of each request."""
+
+    client_address: tuple[str, ...] = ()
+    """Names of headers that are set to the client's address, such as `X-Real-IP`."""
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        Headers(remove=self.client_address)  # the same names are refused
 
 
 @frozen(kw_only=True)
@@ -184,7 +194,7 @@ class Route:
     """Networks whose clients may send the requests that fit, whichever route takes them; others get a 403."""
     redirect_to_https: bool | None = None
     """Whether these requests are redirected to HTTPS."""
-    request_headers: Headers | None = None
+    request_headers: RequestHeaders | None = None
     """Changes to each request, after those of the load balancer."""
     response_headers: Headers | None = None
     """Changes to each response, before those of the load balancer."""
