@@ -47,7 +47,7 @@ cluster:         ## As root: a real kubeadm cluster in namespaces, with the imag
 	@echo "tools/cluster/cluster exec n1 kubectl get nodes; tools/cluster/cluster down"
 
 # The last release, from which a test upgrades.
-RELEASED := 9db9d400
+RELEASED := 7d9572ae
 
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
@@ -122,6 +122,7 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator, from the s
 	$(BIN)/python -m tests.plugins.election_raft.simulator --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.recovery --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.guests --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
+	$(BIN)/python -m tests.plugins.election_raft.epochs --seeds $$(( $(or $(SEEDS),10000) / 4 )) --first $(or $(FIRST),0)
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
 	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)

@@ -307,7 +307,7 @@ class SupportsRelief(Protocol):
     async def relieve(self) -> None:
         """Place every group of this node elsewhere, and stand for no group that another node can hold.
 
-        Return when this node holds no group any more, or no other node can take the rest or be asked to; within 1.2 s,
+        Return when this node holds no group any more, or no other node can take the rest or be asked to; within 4 s,
         or a millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining
         groups are withdrawn and released then.
         """

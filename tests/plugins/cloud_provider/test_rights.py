@@ -17,8 +17,8 @@ from tests.waiting import until_thread_is_done
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Fail
-from kubevip_source_k8s._cluster.group_agent import GroupAgent
 from kubevip_source_k8s._config import K8sGroupConfig
+from kubevip_source_k8s._group.agent import GroupAgent
 
 pytestmark = pytest.mark.anyio
 

@@ -19,6 +19,7 @@ from attrs import asdict, frozen
 
 from kubevip_election_raft._consensus.choices.quorum import Delays
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
@@ -140,10 +141,9 @@ class WithGuests(World):
         """Mark a machine as deleted from the cluster at most members, until the faults end."""
         for other in self.machines.values():
             if other.node is not None and self.rng.random() < 0.8:
-                other.node.roster.deleted |= {machine.name}
-                self.at(
-                    max(self.now, self.weather.seconds), partial(setattr, other.node.roster, "deleted", frozenset())
-                )
+                roster = other.node.roster
+                roster.cluster = ClusterView(deleted=roster.cluster.deleted | {machine.name})
+                self.at(max(self.now, self.weather.seconds), partial(setattr, roster, "cluster", ClusterView()))
 
     def _appoint(self, machine: Machine) -> None:
         """Make a stranger a guest, a guest a voter, and a voter a guest."""

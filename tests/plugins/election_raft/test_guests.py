@@ -9,6 +9,7 @@ import pytest
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.epoch import recovered
 from kubevip_election_raft._consensus.values.messages import Introduction
@@ -206,7 +207,7 @@ def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
     group.invite("n2")
     group.advance(3)
     group.offer("n1", is_leaving=True)
-    assert group["n1"].member_changes.passes_vote(group.now)
+    assert group["n1"].member_changes.passes_vote("n1", group.now)
     for _ in range(80):
         group.advance(0.01)
         assert group.holders == ["n2"]
@@ -214,6 +215,21 @@ def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
     group.crash("n1")
     group.advance(5)
     assert group.leaders == group.holders == ["n2"]
+
+
+@pytest.mark.parametrize(("down", "stopping", "left"), [("n3", "n2", "n1"), ("n3", "n1", "n2"), ("n1", "n2", "n3")])
+def test_voter_passes_its_vote_on_while_another_is_down(down, stopping, left):
+    group = Group(1, most_voters=5)
+    group.elect()
+    group.invite("n2", "n3")
+    group.advance(5)
+    group.crash(down)
+    group.advance(6)
+    group.offer(stopping, is_leaving=True)
+    group.advance(1)
+    group.crash(stopping)
+    group.advance(2)
+    assert group.leaders == group.holders == [left]
 
 
 def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:
@@ -282,7 +298,7 @@ def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
     group = lead(most_voters=3)
     for name in group.names:
         group.offer(name, 100 if name == "n1" else None)
-        group[name].roster.deleted = frozenset({"n1"})
+        group[name].roster.cluster = ClusterView(deleted=frozenset({"n1"}))
     group.advance(4)
     assert group["n1"].roster.is_guest
     assert group.holders == ["n1"]
@@ -306,6 +322,6 @@ def test_deleted_voter_votes_while_the_majority_needs_it(seconds: float) -> None
     group.advance(5 + seconds)
     group.cut_off("n3")
     group.advance(0.3)
-    group["n1"].roster.deleted = frozenset({"n2"})
+    group["n1"].roster.cluster = ClusterView(deleted=frozenset({"n2"}))
     group.advance(6)
     assert (group.leaders, group["n1"].members) == (["n1"], ("n1",))

@@ -25,10 +25,12 @@ from kubevip import Interface, Machine, Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
-from kubevip_election_raft._membership.discovery import AwaitedFileError, discovery_of, read_deleted
+from kubevip_election_raft._group_file.content import AwaitedFileError, GroupFile
+from kubevip_election_raft._membership.discovery import discovery_of
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.rejoin import is_founded_anew, is_needless, is_obsolete
@@ -224,7 +226,7 @@ async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port
     old, new = (peer(name, port, tmp_path, shared(tmp_path)) for name in ("n1", "n2"))
     own, times = MemberRecord(name="n2"), count(step=5.0)
     asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
-    how = {"is_first": True, "clock": lambda: next(times), "waits_for_other_keys": True}
+    how = {"is_first": True, "clock": lambda: next(times), "group_file": GroupFile(address="", ca_key="")}
     async with old.running():
         with pytest.raises(NoGroupError, match=r"127\.0\.0\.1:\d+ has the key of another group"):
             await search_group(*asks, **how)
@@ -326,7 +328,7 @@ def test_removed_guest_is_one_again_when_it_comes_back() -> None:
 def test_deleted_node_loses_its_vote_and_then_its_place(name):
     group = lead("n4", most_voters=3)
     for each in group.members:
-        group[each].roster.deleted = frozenset({name})
+        group[each].roster.cluster = ClusterView(deleted=frozenset({name}))
     group.advance(4)
     leader = group[group.leaders[0]]
     assert {*leader.members} == {*group.members} - {name}
@@ -341,18 +343,30 @@ def test_only_the_majority_removes_deleted_nodes():
     """Each side of a partition reads that the other one was deleted."""
     group = lead(most_voters=3)
     group.cut_off("n1")
-    group["n1"].roster.deleted = frozenset({"n2", "n3"})
-    group["n2"].roster.deleted = group["n3"].roster.deleted = frozenset({"n1"})
+    group["n1"].roster.cluster = ClusterView(deleted=frozenset({"n2", "n3"}))
+    group["n2"].roster.cluster = group["n3"].roster.cluster = ClusterView(deleted=frozenset({"n1"}))
     group.advance(5)
     assert group["n1"].state.agreed.members_index == 0
     assert group["n2"].members == ("n2",)
     assert group.holders == ["n2"]
 
 
+def test_nodes_out_of_service_count_as_deleted():
+    content = GroupFile(address="192.168.0.70", ca_key="/k", deleted=("n2",), out_of_service=("n3",))
+    assert content.view_for(0).deleted == {"n2", "n3"}
+
+
 @pytest.mark.parametrize(
-    ("text", "names"),
-    [('{"deleted": ["n2"], "first": true}', {"n2"}), ("{}", set()), ('{"deleted": 1}', set()), ("", set())],
+    ("epoch", "index", "known", "is_outdated"),
+    [
+        (4, 90, ["n1"], True),
+        (6, 1, ["n9"], False),  # the API server was restored from a backup
+        (5, 3, ["n1", "n9"], False),
+        (5, 3, ["n8", "n9"], True),
+        (5, 8, ["n9"], False),
+        (5, 0, [], False),
+    ],
 )
-def test_group_file_names_deleted_nodes(tmp_path, text, names):
-    (tmp_path / "group.json").write_text(text)
-    assert read_deleted(tmp_path / "group.json") == names
+def test_state_is_outdated_by_epoch_or_replaced_voters(epoch, index, known, is_outdated):
+    content = GroupFile(address="192.168.0.70", ca_key="/k", epoch=5, voters=("n1", "n2", "n3"), voters_index=7)
+    assert content.outdates(epoch, index, known) is is_outdated

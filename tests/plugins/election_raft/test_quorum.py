@@ -21,6 +21,9 @@ def member(text: str) -> Member:
         zone=next((word for word in said if word.startswith("z")), ""),
         is_control_plane="control" in said,
         is_deleted="deleted" in said,
+        is_draining="draining" in said,
+        is_stopping="stopping" in said,
+        created=next((word for word in said if word.isdigit()), ""),
         here_seconds=0.0 if {"lost", "silent"} & {*said} else 2.0 if "new" in said else LONG,
         away_seconds=DELAYS.lost_seconds if "lost" in said else 5.0 if "silent" in said else 0.0,
     )
@@ -63,6 +66,22 @@ def play(members: list[Member], most: int) -> tuple[list[str], list[Member]]:
         ("a votes, b, c deleted", ""),
         ("a votes, c votes, d", "+d"),
         ("a votes, b votes", "-b"),
+        # one that is about to be deleted; long-lived nodes
+        ("a votes draining, b new", "+b -a"),
+        ("a votes draining control, b votes, c votes, d new", "+d -a"),
+        ("a votes draining, b votes, c votes", ""),
+        ("a votes draining, b draining", ""),
+        ("a votes 2021, b 2024, c 2022, d 2023", "+c +d"),
+        ("a votes 2021, b votes 2024, c votes 2022, d 2023", "+d -b"),
+        ("a votes 2021, b votes 2024, c votes 2022, d", ""),
+        # one whose stop would cost the quorum
+        ("a votes stopping, b new", "+b -a"),
+        ("a votes, b votes stopping, c votes", ""),
+        ("a votes, b votes stopping, c votes silent", "-c -b"),
+        ("a votes, b votes stopping, c votes lost, d new", "-c -b"),
+        ("a votes, b votes stopping, c votes stopping", ""),
+        ("a votes, b votes, c votes, d votes stopping, e votes silent", ""),
+        ("a votes, b votes, c votes stopping, d votes silent, e votes silent", "-d -e"),
         # the control plane first, then one in each zone
         ("a votes, b, c, d control, e control, f control", "+d +e +f +b"),
         ("a votes z1, b z1, c z2, d z2 silent", "+c +b"),

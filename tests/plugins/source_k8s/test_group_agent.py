@@ -17,8 +17,8 @@ from tests.waiting import until_thread_is_done
 from kubevip import Health, Level
 from kubevip_k8s import MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
-from kubevip_source_k8s._cluster.group_agent import GroupAgent
 from kubevip_source_k8s._config import K8sGroupConfig
+from kubevip_source_k8s._group.agent import GroupAgent
 
 pytestmark = pytest.mark.anyio
 

@@ -63,7 +63,7 @@ REPLACE_SECONDS = 3.0
 
 #: How long other nodes may take to take over from a stopping node, before it withdraws its addresses all the same. Many
 #: groups go in parts, and have longer.
-TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP = 1.5, 0.001
+TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP = 4.0, 0.001
 
 #: How long connections of unbound listeners may drain when the node stops: within the time that the keeper gives a
 #: stop, or they would be cut all the same and the stop count as failed.

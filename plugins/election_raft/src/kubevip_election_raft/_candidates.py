@@ -55,6 +55,7 @@ class Candidate:
     _cause: Cause | None = None
     _following: Following | None = None
     _offer: Offer | None = None
+    _needs_probes: bool = False
 
     @property
     def is_leading(self) -> bool:
@@ -69,6 +70,7 @@ class Candidate:
         lease: Lease,
         *,
         is_in_touch: bool,
+        needs_probes: bool,
     ) -> None:
         """Report the state of the group: each change of the holder, and each renewal that `lease` does not cover.
 
@@ -76,8 +78,10 @@ class Candidate:
         :param offset: by how much the event loop's time is ahead of the node's.
         :param lease: the lease shared by all groups held here, as their candidacies know it.
         :param is_in_touch: whether a leader is heard; if not, the last known holder may no longer hold.
+        :param needs_probes: whether a tenure that begins now has to probe its addresses.
         """
         if holding is not None:
+            self._needs_probes = needs_probes
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
             return
         leaving = state.leaving.get(self.candidacy.group)
@@ -100,7 +104,9 @@ class Candidate:
             self._cause = _cause_of(holding.takeover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
         reported_until = math.inf if follows_lease else holding.until
-        leading = partial(Leading, term=self.term, cause=self._cause, rank=holding.grant.index)
+        leading = partial(
+            Leading, term=self.term, cause=self._cause, rank=holding.grant.index, needs_probes=self._needs_probes
+        )
         if lease is not None and is_new:
             self._until = math.inf
             self.candidacy.report(leading(valid_until=valid_until, lease=lease))
@@ -167,6 +173,8 @@ class Candidates:
         self._has_queue = Event()
         self._state = state
         self._is_in_touch = False
+        self.probe_until = -math.inf
+        """Until this time of the node's clock, a node of an earlier epoch might still answer for an address."""
 
     async def run(self) -> None:
         """Send the reports that had to wait, until cancelled."""
@@ -270,7 +278,14 @@ class Candidates:
                 holding = None
             if holding is not None:
                 self._claim(candidate.candidacy.group)
-            candidate.report_leadership(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
+            candidate.report_leadership(
+                state,
+                holding,
+                anyio_now - now,
+                self._lease,
+                is_in_touch=self._is_in_touch,
+                needs_probes=now < self.probe_until,
+            )
 
 
 async def follow_contact(

@@ -26,7 +26,7 @@ from kubevip_election_raft._candidates import Candidates, follow_contact
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, Process
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, OffersResponse, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import (
     FEW_STARTING_GROUPS,
@@ -51,8 +51,8 @@ LONGEST_NAME = 253
 MOVE_AWAY_ANSWER_SECONDS, MOVE_AWAY_SECONDS = 0.3, 0.8
 #: The leader moves many groups in parts, which takes longer.
 MOVE_AWAY_SECONDS_PER_GROUP = 0.0009
-#: How long it waits for another member to vote in its place: two changes of the members, a promise apart.
-VOTE_SECONDS = 1.4
+#: How long it waits at most to pass its vote on: two changes of the voters and one of the leader, a promise apart.
+VOTE_SECONDS = 3.2
 
 #: A leader that stops stays and votes until its successor leads, for so many promises at most.
 SUCCESSOR_PROMISES = 2
@@ -76,6 +76,7 @@ class RaftElection:
         silent: Callable[[], Sequence[str]] = tuple,
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: PreviousMember | None = None,
+        probe_seconds: float = 0.0,
     ) -> None:
         """Put the parts together; nothing happens before `run`.
 
@@ -88,6 +89,7 @@ class RaftElection:
         :param silent: returns the voters that do not answer.
         :param locate: asks at an address for a member, and returns its name; None where a file lists the members.
         :param before: the handover from the previous version of kubevip.
+        :param probe_seconds: for so long after the start, announcers probe every address before they claim it.
         """
         self._silent, self._locate, self._handover_seconds = silent, locate, 0.0
         self._secret, self._previous = secret, PreviousHoldings(None if before is None else before.member, clock)
@@ -102,6 +104,7 @@ class RaftElection:
         self._state = Latest(driver.node.state)
         self._renewals = Latencies()
         self._candidates = Candidates(self._process.name, self._state.value, last_terms, clock, self._previous.claim)
+        self._candidates.probe_until = clock.now() + probe_seconds
         self._releases = Releases(driver, self._wait_until_withdrawn)
         self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng, advise=advise)
 
@@ -176,29 +179,33 @@ class RaftElection:
         """Ask the leader to place all groups of this member elsewhere; return when nothing is held here any more.
 
         Returns early when no other member can take the groups, else within 1.1 s (3 s with 3,000 groups). From now on
-        this member keeps only the groups that no other can take. The only voter also passes its vote to a guest, within
-        `VOTE_SECONDS` more.
+        this member keeps only the groups that no other can take. A voter that the quorum needs also passes its vote
+        on, within `VOTE_SECONDS` more.
         """
         self._is_leaving = True
-        kept: Latest[int | None] = Latest(None)
-        passes_vote, held = Latest(False), self._count(self._driver.node.state)
-        offers, promise_seconds = self._offers(), self._promise_seconds
+        answer: Latest[OffersResponse | None] = Latest(None)
+        held = self._count(self._driver.node.state)
+        offers = self._offers()
+        promise_seconds = self._promise_seconds
+
+        def note_answer(received: Answer | None) -> None:
+            if isinstance(received, OffersResponse):
+                answer.set(received)
 
         def leave(node: Node, now: float) -> Ready:
             ready = node.offer(offers, now, is_leaving=True, request=request, promise_seconds=promise_seconds)
-            if node.member_changes is not None and node.placing is not None:  # it leads
-                passes_vote.set(node.member_changes.passes_vote(now))
-                kept.set(node.placing.placer.count_kept(self._process.name))
+            note_answer(node.answer_leaving(self._process.name, request, now))  # if this member leads
             return ready
 
-        with self._leader_requests.asked(lambda answer: kept.set(getattr(answer, "kept", None))) as request:
+        with self._leader_requests.asked(note_answer) as request:
             self._driver.do(leave)
             with move_on_after(MOVE_AWAY_ANSWER_SECONDS):
-                await kept.wait_until(lambda count: count is not None)
-            if (left := kept.value) is not None:
+                await answer.wait_until(lambda received: received is not None)
+            if answer.value is not None:
+                left = answer.value.kept
                 is_in_parts = held - left > MANY_GROUPS  # a leader of an earlier release counts only the first
                 await self._wait_until_left(0 if is_in_parts else left, held)
-        if passes_vote.value:
+        if answer.value is not None and answer.value.passes_vote:
             with move_on_after(VOTE_SECONDS):
                 await self._state.wait_until(
                     lambda it: all(record.name != self._process.name for record in it.agreed.members)

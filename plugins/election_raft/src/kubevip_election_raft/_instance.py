@@ -20,18 +20,19 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._election import RaftElection
+from kubevip_election_raft._group_file.link import GroupLink, open_link
 from kubevip_election_raft._handover import PreviousMember
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._machine.pace import Pace, keep_pace
-from kubevip_election_raft._membership.discovery import Discovery, await_discovery
+from kubevip_election_raft._membership.discovery import Discovery, await_discovery, discovery_in
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
 from kubevip_election_raft._membership.quorum_watch import watch_quorum
 from kubevip_election_raft._membership.rejoin import Rejoin, is_founded_anew, is_needless, is_obsolete
-from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
+from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._membership.start_state import StartState, begin, endpoint_of, own_member
 from kubevip_election_raft._report.missing_members import MissingMembers
@@ -49,6 +50,10 @@ LISTEN_BACKLOG = 128
 #: A longer silence after a start is logged. The promises of an upgrade can cause one.
 LONG_SILENCE_SECONDS = 2.0
 
+#: A new member of a later epoch probes the addresses that it takes within this time: the election cannot rule out that
+#: a node which was declared off still answers for them.
+PROBE_SECONDS = 30.0
+
 #: By state folder and group, the last terms that this process reported: an election that is opened again must not
 #: repeat them.
 _last_terms: dict[Path, dict[str, int]] = {}
@@ -63,7 +68,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     :raises ElectionError: when the state cannot be used, or the address or port is not to be had.
     """
     own_member(config, host.node_name)
-    discovery = await await_discovery(config)
+    discovery = await await_discovery(config, host)
     keys = await to_thread.run_sync(find_keys, config, host, discovery)
     if (rotation := await find_rotation(config, host, keys)) is not None:
         keys = rotation.previous
@@ -71,6 +76,10 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     clock, rng, before = Clock(), Random(host.rng.getrandbits(64)), PreviousMember.read(host.handed_over)
     async with AsyncExitStack() as stack:
         stack.enter_context(storage.locked())
+        link = None
+        if config.group_file is not None and keys.shared is not None:
+            link = await stack.enter_async_context(open_link(config.group_file, keys.shared.hex))
+            discovery = discovery_in(link.content, config.group_file)
         as_before = None if before is None else before.member.process
         start_state = await begin(config, host, discovery, keys, storage, rng=rng, clock=clock.now, before=as_before)
         pace = await stack.enter_async_context(keep_pace(config, host, storage))
@@ -82,6 +91,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             rotation=rotation,
             state=start_state,
             before=before,
+            link=link,
         )
         member = _Member(start, storage, pace, clock, rng)
         stack.callback(host.drained_backends.text.follow(lambda _: member.transport.ping_all()))
@@ -100,6 +110,7 @@ class _Start:
     """The facts that a member starts from.
 
     `discovery` is None where the configuration lists the members; `before` is the member of the version that upgrades.
+    `link` is None outside Kubernetes.
     """
 
     config: RaftConfig
@@ -109,6 +120,7 @@ class _Start:
     rotation: KeyRotation | None
     state: StartState
     before: PreviousMember | None
+    link: GroupLink | None
 
 
 class _Member:
@@ -126,7 +138,7 @@ class _Member:
         self._notices = Notices(finds_itself=self._finds_itself)
         self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
         self.election: RaftElection = self._make_election(rng)
-        self.rejoin = Rejoin()
+        self.rejoin = Rejoin(is_in_kubernetes=start.link is not None)
         self._will: LastWill = LastWill(
             start.host.will, self._identity.own, None if start.before is None else start.before.secret
         )
@@ -146,8 +158,6 @@ class _Member:
         self._listen(tg, stack)
         tg.start_soon(self._follow_configuration, tg, stack)
         tg.start_soon(self.election.run)
-        if start.config.group_file is not None:
-            tg.start_soon(follow_deleted, node, start.config.group_file)
         if start.discovery is not None:
             tg.start_soon(remove_lost, node, self.election, self._clock.now)
             places = start.discovery.endpoints(start.config.port)
@@ -185,9 +195,12 @@ class _Member:
         )
         if start.before is not None:
             node.resume(start.before.member, self._clock.now())
+        if start.link is not None:
+            start.link.attach(node)
         return node
 
     def _make_election(self, rng: Random) -> RaftElection:
+        joins_later_epoch = self._node.epoch > 0 and self._node.roster.is_new
         return RaftElection(
             self._driver,
             clock=self._clock,
@@ -195,12 +208,13 @@ class _Member:
             is_witness=any(record.is_witness for record in self._listed if record.name == self._name),
             last_terms=_last_terms.setdefault(self._storage.path.parent, {}),
             describe=self._describe,
-            explain=lambda: why_nobody_leads(self._node, self._find_silent()),
+            explain=self._explain,
             advise=self._advise,
             secret=lambda: self._will.secret,
             silent=self._find_silent,
             locate=(lambda address: self._locator.locate(address)) if self._finds_itself else None,
             before=self._start.before,
+            probe_seconds=PROBE_SECONDS if joins_later_epoch else 0.0,
         )
 
     def _make_transport(self, rng: Random) -> Transport:
@@ -229,6 +243,12 @@ class _Member:
 
     def _find_silent(self) -> Sequence[str]:
         return silent_members(self._node, self.transport, self._clock.now())
+
+    def _explain(self) -> str:
+        """Say why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
+        reason = why_nobody_leads(self._node, self._find_silent())
+        advice = self._advise() if reason and self._start.link is not None else ""
+        return f"{reason}; {advice}" if advice else reason
 
     def _advise(self) -> str:
         """Name the remedy if the cluster has no quorum; "" if it has one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from typing import TYPE_CHECKING
 
 from kubevip import Place, Places, Problem, Section
@@ -75,3 +76,8 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
 def _problem(name: str, message: str) -> Problem:
     return Problem(place=Place(file="environment", path=(name,)), message=message)
+
+
+def is_in_daemon_set() -> bool:
+    """Return whether this process runs in a Pod of the manifest, which a kubelet starts only if the API is there."""
+    return "KUBEVIP_MANIFEST_NAMESPACE" in os.environ

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Provider, hookimpl
 from kubevip_source_k8s._config import K8sGroupConfig, K8sSourceConfig, Mode
-from kubevip_source_k8s._environment import from_environment
+from kubevip_source_k8s._environment import from_environment, is_in_daemon_set
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -72,10 +72,15 @@ K8S = Provider(
 async def open_group(config: K8sGroupConfig, host: Host) -> AsyncGenerator[Agent]:
     """Open a connection to the API; no request is sent before the agent runs."""
     from kubevip_k8s import open_api
-    from kubevip_source_k8s._cluster.group_agent import GroupAgent
+    from kubevip_source_k8s._group.agent import GroupAgent
 
     async with open_api(config.access) as api:
-        yield GroupAgent(api, config, node=host.node_name, rng=host.rng)
+        agent = GroupAgent(api, config, node=host.node_name, rng=host.rng, incarnation=host.incarnation)
+        try:
+            yield agent
+        finally:
+            if is_in_daemon_set():  # a static Pod or a systemd service has to be able to start without the API
+                await agent.record_stop()
 
 
 K8S_GROUP = Provider(

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.choices import quorum
 from kubevip_election_raft._consensus.placing import Placing
+from kubevip_election_raft._consensus.state import recording
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.roster import Roster
@@ -74,6 +75,8 @@ class MemberChanges:
             return refuse(f"{name} is the last member")
         if wait := self._seconds_until_next_change(now):
             return refuse("another change of the members is still under way", wait)
+        if not recording.permits_change(roster.cluster.recorded, self._leader.log, is_removal=is_removal):
+            return refuse("the API server has not recorded the present voters yet", timing.heartbeat_seconds)
         return self._remove_voter(name, now, stays=stays) if is_removal else self._add_voter(member, now)
 
     def _seconds_until_next_change(self, now: float) -> float:
@@ -228,17 +231,24 @@ class MemberChanges:
         if roster.introductions.count != self._admitted_count:
             self._admitted_count = roster.introductions.count
             self.add_guests(self._find_asking(now), now)
-        if now < self._review_at and not self.passes_vote(now):
+        if now < self._review_at and not self.passes_vote(roster.process.name, now):
             return
+        is_idle = not self._seconds_until_next_change(now)
+        if is_idle and recording.needs_new_entry(roster.cluster.recorded, self._leader.log):
+            self._placing.propose(SetMembers(members=roster.records), now)
         self._review_at, change = now + self._delays.review_seconds, self._next_change(now)
         if change is not None and (change.votes or self._has_majority_without(change.name, now)):
             answer = self.change(MemberRecord(name=change.name), is_removal=not change.votes, stays=True, now=now)
             self._review_at = now + (answer.wait_seconds or self._leader.timing.promise_seconds)
 
-    def passes_vote(self, now: float) -> bool:
-        """Return whether this leader is being stopped, and has to pass its vote on first: the group needs it."""
-        is_needed = self._roster.offers.is_leaving and self._roster.most_voters > 0
-        return is_needed and len(self._roster.members) < quorum.FEW and self._next_change(now) is not None
+    def passes_vote(self, name: str, now: float) -> bool:
+        """Return whether the voter `name` is being stopped, and has to pass its vote on first: the quorum needs it."""
+        roster = self._roster
+        offers = roster.offers if name == roster.process.name else roster.peers[name].offers
+        if not roster.most_voters or offers is None or not offers.is_leaving:
+            return False
+        voters = [self._describe(record, now) for record in roster.records]
+        return name in quorum.list_passing(voters, self._delays) and self._next_change(now) is not None
 
     def _find_asking(self, now: float) -> list[MemberRecord]:
         """Return the machines that ask to be members, and have proven their name or address."""
@@ -275,7 +285,9 @@ class MemberChanges:
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
             away_seconds=away_seconds,
             is_stopping=offers is not None and offers.is_leaving,
-            is_deleted=record.name in roster.deleted,
+            is_deleted=record.name in roster.cluster.deleted,
+            is_draining=record.name in roster.cluster.draining,
+            created=roster.cluster.created.get(record.name, ""),
         )
 
 

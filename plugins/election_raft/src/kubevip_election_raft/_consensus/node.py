@@ -376,6 +376,13 @@ class Node:
         refusal = self.move(request.group, request.to, now)
         return wire.MoveResponse(request=request.request, refusal=refusal, wait_seconds=wait_seconds)
 
+    def answer_leaving(self, name: str, request: int, now: float) -> wire.OffersResponse | None:
+        """Tell a member that is being stopped what it has to wait for; None if this member does not lead."""
+        if self.placing is None or self.member_changes is None:
+            return None
+        kept = self.placing.placer.count_kept(name)
+        return wire.OffersResponse(request=request, kept=kept, passes_vote=self.member_changes.passes_vote(name, now))
+
     def move(self, group: str, to: str, now: float) -> str:
         """Place `group` on the member `to`; return why not, or "" when it is decided."""
         if self.placing is None:
@@ -499,9 +506,8 @@ class Node:
             self.outbox.send((name,), own)  # it has just started, and needs them if it comes to lead
         if peer.learn(offers) and self.placing is not None:
             self.placing.place_and_send(now)
-        if offers.request and self.placing is not None:
-            kept = self.placing.placer.count_kept(name)
-            self.outbox.send((name,), wire.OffersResponse(request=offers.request, kept=kept))
+        if offers.request and (answer := self.answer_leaving(name, offers.request, now)) is not None:
+            self.outbox.send((name,), answer)
 
     def _on_introduction(self, met: ReceivedIntroduction, now: float) -> None:
         if self.raft.on_introduction(met, now):

@@ -188,20 +188,20 @@ class Storage:
         return kept
 
     def set_aside_of_others(self) -> None:
-        """Move a state file of another cluster to `state.old`, and begin without any.
+        """Move a state file of another cluster or member to `state.old`, and begin without any.
 
         :raises StorageError: when the file is damaged.
         :raises ElectionError: when the disk refuses.
         """
         try:
-            if not self.path.exists() or self.owner(self.path.read_bytes())[0] == self._cluster:
+            if not self.path.exists() or self.owner(self.path.read_bytes()) == (self._cluster, self._member):
                 return
             kept = link_aside(self.path, self._folder / "state.old")
             self.path.unlink()
             self._sync_folder()
         except OSError as error:
             raise ElectionError(f"cannot move {self.path} away: {error.strerror}") from error
-        logger.warning("%s was of another cluster; it is kept in %s", self.path, kept)
+        logger.warning("%s was of another cluster or node name; it is kept in %s", self.path, kept)
 
     def measure_sync_seconds(self) -> float:
         """Return how long a save takes here (99th percentile, or the worst of fewer than a hundred).

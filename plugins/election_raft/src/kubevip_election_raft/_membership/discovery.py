@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-import json
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
 
 from anyio import current_time, sleep, to_thread
 from attrs import frozen
 
-from kubevip import IPAddress
-from kubevip.errors import Awaited, ElectionError
+from kubevip import Host, IPAddress
+from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
-from kubevip_election_raft._serialization import ShapeError, parse
+from kubevip_election_raft._group_file.content import SUSPENDED, AwaitedFileError, GroupFile, read_group_file
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: A program that starts at the same time has so long to write the file before an error is raised; and how often to
 #: look.
 FILE_SECONDS, POLL_SECONDS = 10.0, 0.1
 
-
-class AwaitedFileError(Awaited, ElectionError):
-    """The program that keeps the file has not written it yet."""
+#: A member that starts waits this long for news from the API server. Then it goes on with what it knows.
+REFRESH_SECONDS = 3.0
 
 
 @frozen(kw_only=True)
@@ -39,53 +36,39 @@ class Discovery:
     ca_key: Path | None = None
     zone: str = ""
     is_control_plane: bool = False
+    group_file: GroupFile | None = None
+    """In a Kubernetes cluster, the file that all this was read from."""
 
     def endpoints(self, port: int) -> list[Endpoint]:
         """Return where members are asked that listen on `port`."""
         return [Endpoint(address=address, port=port) for address in self.at]
 
 
-@frozen(kw_only=True)
-class _GroupFile:
-    """The content of `groupFile`, in JSON: the same, with addresses and the path as text."""
-
-    join: tuple[str, ...] = ()
-    first: bool = False
-    address: str
-    ca_key: str
-    zone: str = ""
-    control_plane: bool = False
-
-
-@frozen(kw_only=True)
-class _Deletions:
-    """The part of `groupFile` that a running member follows."""
-
-    deleted: tuple[str, ...] = ()
-
-
-def read_deleted(file: Path) -> frozenset[str]:
-    """Return the machines that a `groupFile` calls deleted; an unreadable file names none. May block."""
-    try:
-        return frozenset(parse(_Deletions, json.loads(file.read_text())).deleted)
-    except (OSError, ShapeError, ValueError):
-        return frozenset()
-
-
-async def await_discovery(config: RaftConfig) -> Discovery | None:
+async def await_discovery(config: RaftConfig, host: Host) -> Discovery | None:
     """Return how to find the group; a file that is not there yet is awaited for some time.
 
     :raises AwaitedFileError: when the file does not come.
     :raises ElectionError: as `discovery_of`.
     """
-    end = current_time() + FILE_SECONDS
+    began = current_time()
     while True:
         try:
-            return await to_thread.run_sync(discovery_of, config)
+            discovery = await to_thread.run_sync(discovery_of, config)
         except AwaitedFileError:
-            if current_time() >= end:
+            if current_time() >= began + FILE_SECONDS:
                 raise
+        else:
+            if not _is_outdated(discovery, host) or current_time() >= began + REFRESH_SECONDS:
+                return discovery
         await sleep(POLL_SECONDS)
+
+
+def _is_outdated(discovery: Discovery | None, host: Host) -> bool:
+    """Return whether an earlier process has written the group file, so that an epoch may have started since."""
+    content = discovery.group_file if discovery is not None else None
+    if content is None or host.handed_over is not None:
+        return False
+    return content.needs_record and content.incarnation != host.incarnation
 
 
 def discovery_of(config: RaftConfig) -> Discovery | None:
@@ -98,22 +81,26 @@ def discovery_of(config: RaftConfig) -> Discovery | None:
         return Discovery(at=(config.join,), is_first=config.first, address=config.address, ca_key=config.ca_key)
     if config.group_file is None:
         return None
+    content = read_group_file(config.group_file)
+    if content.suspended:
+        raise AwaitedFileError(SUSPENDED)
+    return discovery_in(content, config.group_file)
+
+
+def discovery_in(content: GroupFile, path: Path) -> Discovery:
+    """Return how to find the group by the group file that was read from `path`.
+
+    :raises ElectionError: when an address in it is wrong.
+    """
     try:
-        data: Any = json.loads(config.group_file.read_text())  # of another program
-        found = parse(_GroupFile, data)
         return Discovery(
-            at=tuple(ip_address(text) for text in found.join),
-            is_first=found.first,
-            address=ip_address(found.address),
-            ca_key=Path(found.ca_key),
-            zone=found.zone,
-            is_control_plane=found.control_plane,
+            at=tuple(ip_address(text) for text in content.join),
+            is_first=content.first,
+            address=ip_address(content.address),
+            ca_key=Path(content.ca_key),
+            zone=content.zone,
+            is_control_plane=content.control_plane,
+            group_file=content,
         )
-    except FileNotFoundError:
-        raise AwaitedFileError(
-            f"{config.group_file}: not there yet; the agent `k8s-group` writes it when it reaches the API"
-        ) from None
-    except OSError as error:
-        raise ElectionError(f"{config.group_file}: {error.strerror}") from error
-    except (ShapeError, ValueError) as error:
-        raise ElectionError(f"{config.group_file}: {error}") from None
+    except ValueError as error:
+        raise ElectionError(f"{path}: {error}") from None

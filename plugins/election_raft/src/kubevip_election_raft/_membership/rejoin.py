@@ -58,9 +58,13 @@ def is_needless(node: Node, others: Sequence[MemberRecord]) -> bool:
 
 
 class Rejoin:
-    """The end of this member's part in its group, once it is known."""
+    """The end of this member's part in its group, once it is known.
 
-    def __init__(self) -> None:
+    :param is_in_kubernetes: a later epoch may have voters that this member has never heard of, so it searches for them.
+    """
+
+    def __init__(self, *, is_in_kubernetes: bool = False) -> None:
+        self._is_in_kubernetes = is_in_kubernetes
         self._epoch, self._why, self._is_known = 0, "", Event()
 
     def note_epoch(self, peer: str, epoch: int) -> None:
@@ -104,8 +108,8 @@ class Rejoin:
 
     def _replace(self, storage: Storage, own: str, listed: Sequence[MemberRecord]) -> Path | None:
         saved = storage.load()
-        if not self._epoch:
-            return storage.replace(without_state(saved), "state.old")
+        if not self._epoch or self._is_in_kubernetes:
+            return storage.replace(without_state(saved, epoch=self._epoch), "state.old")
         known = {record.name: record for record in (*listed, *members_of(saved))}
         fresh = joining(saved, own=own, epoch=self._epoch, known=tuple(known.values()))
         return storage.replace(fresh, f"state.epoch-{count_of(saved.hard_state.epoch)}")

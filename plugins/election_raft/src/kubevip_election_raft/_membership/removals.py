@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
-from anyio import CapacityLimiter, sleep, to_thread
+from anyio import sleep
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._membership.discovery import read_deleted
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -50,18 +48,8 @@ class Absences:
 def find_deleted(node: Node, now: float) -> list[str]:
     """Return the guests of a leader that are deleted and silent. One that still runs would only ask to come back."""
     since = now - GUEST_SILENCE_SECONDS
-    return [name for name in node.guests if name in node.roster.deleted and node.roster.peers[name].alive_at < since]
-
-
-async def follow_deleted(node: Node, file: Path) -> None:
-    """Keep the node's set of deleted machines equal to that of its `groupFile`, until cancelled.
-
-    Any member may lead next.
-    """
-    limiter = CapacityLimiter(1)
-    while True:
-        node.roster.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
-        await sleep(POLL_SECONDS)
+    deleted = node.roster.cluster.deleted
+    return [name for name in node.guests if name in deleted and node.roster.peers[name].alive_at < since]
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:

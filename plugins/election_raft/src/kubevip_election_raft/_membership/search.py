@@ -15,6 +15,7 @@ from attrs import evolve
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
 from kubevip_election_raft._membership.rejoin import Rejoin, is_needless
 from kubevip_election_raft._tls.keyring import Keyring
@@ -24,7 +25,11 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 logger = logging.getLogger("kubevip.raft")
 
 #: The first machine founds the group when nobody answered for so long: many times the length of a takeover.
+#: In Kubernetes it is also the time in which a voter that still runs finds the next epoch on the API server, and stops.
 FOUNDING_SECONDS = 3.0
+
+#: Nodes of a cluster begin at the same time, as far as a roll-out lets them.
+TOGETHER_SECONDS = 15.0
 
 #: So many machines are asked at a time.
 MOST_AT_ONCE = 50
@@ -48,21 +53,28 @@ async def search_group(
     *,
     is_first: bool,
     clock: Callable[[], float],
-    wait_seconds: float = 0.0,
-    waits_for_other_keys: bool = False,
+    group_file: GroupFile | None = None,
 ) -> FoundGroup:
     """Return the group to take part in; its `members` are without this machine, unless it founds the group.
 
     :param at: where members are asked: the virtual IP, or addresses of machines that may be some.
     :param own: this machine.
-    :param wait_seconds: the first machine may have started at the same time, and has so long to found the group.
-    :param waits_for_other_keys: a machine with other keys is of the group before this one, and may still hold its
-        addresses: the first machine founds the next group when all of them have left that one.
+    :param group_file: given in a Kubernetes cluster. There the first machine may have started at the same time, so the
+        others wait for it. It founds the group only when no node of the group before can still hold an address: when
+        the promises of the last epoch have ended, and no machine with another key answers.
     :raises NoGroupError: when nobody answers, and this machine may not found the group.
     """
-    began, where = clock(), _show(at)
+    began = clock()
+    where = _show(at)
+    wait_seconds = 0.0
+    founding_seconds = FOUNDING_SECONDS
+    min_epoch = 0
+    if group_file is not None:
+        wait_seconds = TOGETHER_SECONDS
+        founding_seconds = max(FOUNDING_SECONDS, group_file.promise_seconds)
+        min_epoch = identity.epoch
     while True:
-        found = await look_up_all(at, identity, keyring)
+        found = await look_up_all(at, identity, keyring, min_epoch=min_epoch)
         if isinstance(found, NoGroup):
             why = found.why
         elif others := tuple(it for it in found.members if it.name != own.name):
@@ -71,7 +83,7 @@ async def search_group(
         else:
             why = "this machine alone had a vote, and has lost its disk"
         waited_seconds = clock() - began
-        if waits_for_other_keys and isinstance(found, NoGroup) and found.has_other_keys:
+        if group_file is not None and isinstance(found, NoGroup) and found.has_other_keys:
             if waited_seconds >= wait_seconds:
                 raise NoGroupError(
                     f"{why}: waiting until it has the new key; restart or stop kubevip there if it stays so"
@@ -80,9 +92,9 @@ async def search_group(
             raise NoGroupError(
                 f"no member of the group answers at {where} ({why}): waiting for one; only the first one founds a group"
             )
-        elif is_first and waited_seconds >= FOUNDING_SECONDS:
+        elif is_first and waited_seconds >= founding_seconds:
             logger.info("nobody answers at %s (%s): this machine founds the group", where, why)
-            return FoundGroup(answered_by="", members=(own,))
+            return FoundGroup(answered_by="", members=(own,), epoch=min_epoch)
         await sleep(ASK_SECONDS)
 
 
@@ -99,14 +111,21 @@ async def watch_for_others(
             rejoin.note_group(found.answered_by)
 
 
-async def look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
-    """Ask at all addresses, some at a time; return the first answer of a member, or why there is none."""
+async def look_up_all(
+    at: Sequence[Endpoint], identity: Identity, keyring: Keyring, *, min_epoch: int = 0
+) -> FoundGroup | NoGroup:
+    """Ask at all addresses, some at a time; return the first answer of a member, or why there is none.
+
+    :param min_epoch: members of earlier epochs do not count.
+    """
     answers: list[FoundGroup | NoGroup] = [NoGroup("nobody else is known")]
 
     async def ask(endpoint: Endpoint) -> None:
         answer = await look_up(endpoint, identity, keyring)
         if isinstance(answer, NoGroup) and answer.has_other_keys:
             answer = evolve(answer, why=f"{endpoint} has the key of another group")
+        if isinstance(answer, FoundGroup) and answer.epoch < min_epoch:
+            answer = NoGroup(f"{answer.answered_by} is still in an earlier epoch")
         answers.append(answer)
         if isinstance(answer, FoundGroup):
             tg.cancel_scope.cancel()

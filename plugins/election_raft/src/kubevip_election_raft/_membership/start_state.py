@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -20,9 +21,10 @@ from kubevip_election_raft._consensus.values.entries import (
     Process,
     Saved,
 )
-from kubevip_election_raft._consensus.values.epoch import members_of
+from kubevip_election_raft._consensus.values.epoch import count_of, members_of, without_state
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.storage import Storage
+from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
@@ -30,15 +32,14 @@ from kubevip_election_raft._membership.search import search_group
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
 
+logger = logging.getLogger("kubevip.raft")
+
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 DISK_ID_BITS = 48
 
 #: By state folder, how often a member was opened by this process: peers must not take the next one for the one before,
 #: whose rounds and versions are ahead of its own.
 _openings: Counter[Path] = Counter()
-
-#: Nodes of a cluster begin at the same time, as far as a roll-out lets them.
-TOGETHER_SECONDS = 15.0
 
 
 @frozen(kw_only=True)
@@ -84,9 +85,12 @@ async def begin(
     :raises NoGroupError: when its group is to be found, and nobody answers yet.
     :raises ElectionError: when its state cannot be used.
     """
+    group_file = discovery.group_file if discovery is not None else None
     if keys.cluster != config.cluster:  # else an operator named it, and decides about the state
         await to_thread.run_sync(storage.set_aside_of_others)
     saved = await to_thread.run_sync(storage.open)
+    if group_file is not None:
+        saved = await to_thread.run_sync(_set_aside_if_outdated, storage, saved, group_file)
     disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
     if not saved.hard_state.disk_id:  # on the disk before any peer learns it
         saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
@@ -105,16 +109,14 @@ async def begin(
         others = tuple(record for record in known if record.name != own.name)
         return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
     at = discovery.endpoints(config.port)
-    is_in_cluster = config.group_file is not None
     found = await search_group(
         at,
         identity,
         keys.keyring,
         own,
-        is_first=discovery.is_first,
+        is_first=discovery.is_first and (group_file is None or group_file.epoch == identity.epoch),
         clock=clock,
-        wait_seconds=TOGETHER_SECONDS if is_in_cluster else 0.0,
-        waits_for_other_keys=is_in_cluster,
+        group_file=group_file,
     )
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))
@@ -144,6 +146,21 @@ def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved
         zone=discovery.zone,
         is_control_plane=discovery.is_control_plane,
     )
+
+
+def _set_aside_if_outdated(storage: Storage, saved: Saved, group_file: GroupFile) -> Saved:
+    """Return the state to start with. In Kubernetes the state on the disk is only a cache. May block."""
+    state = saved.snapshot.state.after(saved.entries)
+    epoch = saved.hard_state.epoch
+    if not group_file.outdates(epoch, state.members_index, [member.name for member in state.members]):
+        return saved
+    fresh = without_state(saved, epoch=group_file.epoch)
+    kept = storage.replace(fresh, f"state.epoch-{count_of(epoch)}")
+    if state.members:
+        logger.info(
+            "this member joins epoch %d as a new member; its old state is in %s", count_of(group_file.epoch), kept
+        )
+    return storage.open()
 
 
 async def _save(storage: Storage, saved: Saved, hard_state: HardState) -> Saved:

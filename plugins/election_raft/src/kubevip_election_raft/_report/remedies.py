@@ -30,17 +30,14 @@ def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = Fal
     present = lost_disks.list_present(now)
     if node.state.leader is not None or not has_part or len(present) >= roster.quorum:
         return ""
+    if is_in_kubernetes:
+        return _describe_in_kubernetes(node, present)
     if not roster.is_new and len(others := lost_disks.list_in_other_cluster()) >= roster.quorum:
         return f"{_join(others)} have formed a new cluster. {_describe_reset(node.process.name)}"
-    if is_in_kubernetes:
-        remedy = "empty the Secret that has the cluster's key (see 'Most voters are lost for good' in the manual)"
-    else:
-        kept = present or ["NAME"]
-        where = present[0] if present else "a member that has its disk"
-        where = node.process.name if node.process.name in present else where
-        remedy = (
-            f"stop kubevip on {where}, run `kubevip raft recover --keep {','.join(kept)}` there, and start it again"
-        )
+    kept = present or ["NAME"]
+    where = present[0] if present else "a member that has its disk"
+    where = node.process.name if node.process.name in present else where
+    remedy = f"stop kubevip on {where}, run `kubevip raft recover --keep {','.join(kept)}` there, and start it again"
     if not lost_disks.cost_quorum:
         reinstalled = lost_disks.list_reinstalled()
         absent = _join([name for name in roster.members if name not in present and name not in reinstalled])
@@ -51,6 +48,17 @@ def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = Fal
             f"{cause}. It forms again by itself when all members run and their files list them all. Otherwise {remedy}"
         )
     return f"{cause}. To recover it, {remedy}"
+
+
+def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
+    known = {*present, *node.lost_disks.list_reinstalled(), *node.roster.cluster.deleted}
+    absent = sorted(set(node.members) - known)
+    if node.roster.cluster.recorded is None:
+        return "the cluster has no quorum, and no right to start the next epoch. Apply the manifest of this release"
+    if not absent:
+        return "the cluster has no quorum. The nodes start the next epoch by themselves when they reach the API server"
+    command = f"kubectl taint node {' '.join(absent)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+    return f"the cluster has no quorum without {_join(absent)}. If these nodes are powered off, run: {command}"
 
 
 def describe_lease_failures(node: Node) -> Iterator[str]:

@@ -8,7 +8,11 @@ The order matters, because with an even number of voters one more of them has to
 first, and then another one comes: meanwhile the remaining voters are enough. When a better member replaces a working
 voter, the better one is added first.
 
-The only voter passes its vote to a guest when it is stopped: the group could not go on without it.
+A voter whose stop would cost the quorum passes its vote on first. That is the only voter, or one that stops while
+others are down. The voters that remain may then be fewer than three. If all voters stop together none is down yet, so
+the list stays, and any majority of it can start again.
+
+A vote leaves a machine that is about to be deleted, and goes to the machine that has been in its cluster the longest.
 
 A machine that was deleted from its cluster loses its vote, also where no guest can take it.
 """
@@ -30,10 +34,12 @@ class Delays:
 
     `lost_seconds`: a voter that was not heard for so long is replaced: longer than a restart of the daemon takes.
     `ready_seconds`: a guest votes when it has been there for so long, `settled_seconds`: also in the place of a voter
-    that is there. `review_seconds`: so often the leader looks whether there is anything to change.
+    that is there. `down_seconds`: a voter that was not heard for so long is no longer counted on when another voter
+    stops. `review_seconds`: so often the leader looks whether there is anything to change.
     """
 
     lost_seconds: float = 30.0
+    down_seconds: float = 5.0
     ready_seconds: float = 1.0
     settled_seconds: float = 60.0
     review_seconds: float = 1.0
@@ -54,6 +60,8 @@ class Member:
     away_seconds: float = 0.0
     is_stopping: bool = False
     is_deleted: bool = False
+    is_draining: bool = False
+    created: str = ""
 
 
 @frozen(kw_only=True)
@@ -76,11 +84,14 @@ def next_change(members: Sequence[Member], most: int, delays: Delays = DELAYS) -
     lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
     ready = [member for member in members if not member.votes and member.here_seconds >= delays.ready_seconds]
     ready = [guest for guest in ready if not guest.is_stopping and not guest.is_deleted]
-    going = lost | deleted | {voter.name for voter in voters if voter.is_stopping and len(voters) < FEW}
-    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), most)
+    passing = list_passing(voters, delays)
+    if passing:
+        lost |= {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
+    going = lost | deleted | passing
+    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(going if passing else deleted), most)
     if len(voters) > size:
         ready = []
-    elif len(voters) == size and not going:
+    elif len(voters) == size and not going and not any(voter.is_draining for voter in voters):
         ready = [guest for guest in ready if guest.here_seconds >= delays.settled_seconds]
     places = {member.name: place for place, member in enumerate(members)}
     # Fewer voters bear fewer failures, so silent voters must be the ones that go.
@@ -94,6 +105,16 @@ def next_change(members: Sequence[Member], most: int, delays: Delays = DELAYS) -
     return Change(name=new.name, votes=True) if new is not None else None
 
 
+def list_passing(voters: Sequence[Member], delays: Delays = DELAYS) -> set[str]:
+    """Return the voters that are being stopped, if the others would have no quorum without them."""
+    down = {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
+    stopping = {voter.name for voter in voters if voter.is_stopping}
+    costs_quorum = len(voters) - len(down | stopping) <= len(voters) // 2
+    if len(voters) < FEW or (down and costs_quorum):
+        return stopping - down
+    return set()
+
+
 def _size(there: int, voting: int, most: int) -> int:
     """Return how many of the members that are `there` are to vote: an odd number."""
     size = max(min(there, most), 1)
@@ -103,13 +124,25 @@ def _size(there: int, voting: int, most: int) -> int:
 def _choose(
     members: Collection[Member], doubts: Mapping[str, tuple[bool, ...]], size: int, places: Mapping[str, int]
 ) -> list[Member]:
-    """Return the best of `members`: there, of the control plane, in another zone than the others, voting already."""
-    left, chosen, zones = list(members), list[Member](), Counter[str]()
-    while left and len(chosen) < size:
-        best = min(
-            left,
-            key=lambda it: (doubts[it.name], not it.is_control_plane, zones[it.zone], not it.votes, places[it.name]),
+    """Return the best `size` of `members`."""
+    left = list(members)
+    chosen: list[Member] = []
+    zones = Counter[str]()
+
+    def rank(member: Member) -> tuple[object, ...]:
+        return (
+            doubts[member.name],
+            member.is_draining,
+            not member.is_control_plane,
+            zones[member.zone],
+            not member.created,  # a Node that is not known yet is new
+            member.created,
+            not member.votes,
+            places[member.name],
         )
+
+    while left and len(chosen) < size:
+        best = min(left, key=rank)
         left.remove(best)
         chosen.append(best)
         zones[best.zone] += 1

@@ -70,10 +70,14 @@ class Log:
         """Return the members that do not vote, as the newest entries have them, committed or not."""
         return self._find_roster().guests
 
+    def find_members_at(self, index: int) -> GroupState:
+        """Return the members after the entry `index`, without placements. `index` must not be before the snapshot."""
+        changes = [entry for entry in self.between(self.snapshot.index, index) if _is_of_members(entry)]
+        return evolve(self.snapshot.state, placements={}).after(changes)
+
     def _find_roster(self) -> GroupState:
         if self._roster is None:
-            changes = [entry for entry in self._entries if _is_of_members(entry)]
-            self._roster = evolve(self.snapshot.state, placements={}).after(changes)
+            self._roster = self.find_members_at(self.last_index)
         return self._roster
 
     def is_behind(self, index: int, term: int) -> bool:

@@ -14,6 +14,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.state.introductions import Introductions, Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import NO_DISK, MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Introduction, Offers
 
@@ -22,7 +23,7 @@ class Roster:
     """The voters and guests that the member `process` knows. Call `update` whenever the log names other ones.
 
     `records` are the voters, and `members` their names. `offers` are those of this member; `peers` has the others'.
-    `deleted` are the machines that were deleted from their cluster; the owner keeps that set up to date.
+    `cluster` is what a Kubernetes API server knows about the members; the owner keeps it up to date.
     The parameters are those of `Node`.
     """
 
@@ -42,7 +43,7 @@ class Roster:
         self.guests: Mapping[str, MemberRecord] = {}
         self.peers, self.offers = Peers(), Offers(version=0)
         self.introductions = Introductions(process, seeds, own)
-        self.deleted: frozenset[str] = frozenset()
+        self.cluster = ClusterView()
         self.removed_by: str | None = None
         self._is_founder = any(it.name == process.name and it.disk_id == process.disk_id for it in log.agreed.members)
         self._is_named = False  # as a voter, with this very disk, by the log of a member that may know more

@@ -69,9 +69,13 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
     )
 
 
-def without_state(saved: Saved) -> Saved:
-    """Return the state with which a member starts again as a newcomer. It still keeps silent for its promises."""
-    return Saved(hard_state=HardState(promise_seconds=saved.hard_state.promise_seconds, epoch=saved.hard_state.epoch))
+def without_state(saved: Saved, *, epoch: int = 0) -> Saved:
+    """Return the state with which a member starts again as a newcomer. It still keeps silent for its promises.
+
+    :param epoch: the epoch to join, if it is later than the member's own.
+    """
+    before = saved.hard_state
+    return Saved(hard_state=HardState(promise_seconds=before.promise_seconds, epoch=max(epoch, before.epoch)))
 
 
 def joining(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecord]) -> Saved:

@@ -186,10 +186,14 @@ class Offers:
 
 @frozen(kw_only=True)
 class OffersResponse:
-    """Answers offers with a `request`: so many groups stay where they are, because nobody else takes them."""
+    """Answers offers with a `request`: so many groups stay where they are, because nobody else takes them.
+
+    `passes_vote`: the quorum needs the sender of the offers, so it has to stay until it has lost its vote.
+    """
 
     request: int = field(validator=COUNT)
     kept: int = field(validator=COUNT)
+    passes_vote: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)

@@ -1,4 +1,4 @@
-"""Reads the group of nodes that elect among themselves from objects of the cluster. Pure."""
+"""The Secret of the nodes that elect among themselves: their key, and the record of their epoch. Pure."""
 
 from __future__ import annotations
 
@@ -6,17 +6,15 @@ import base64
 import binascii
 import json
 from hashlib import sha256
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 from kubevip_k8s import as_mapping
-from kubevip_k8s.fields import inner, objects, text, texts, version_of
+from kubevip_k8s.fields import inner, text, texts, version_of
+from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from kubevip_k8s import JsonObject
 
 #: The fields of the Secret.
@@ -26,15 +24,12 @@ KEY, FOUNDER = "group.key", "founder"
 #: Secret with the manifest's wipes it. Its value is `KEPT`, or the digest of a key that filled an unmarked Secret.
 MARK, KEPT = "kubevip.io/filled", "kept"
 
-#: Labels of Nodes. That of the control plane has a value on some clusters, and none on others.
-ZONE, CONTROL_PLANE = "topology.kubernetes.io/zone", "node-role.kubernetes.io/control-plane"
+#: The annotation of the Secret that holds the `EpochRecord`, as JSON.
+RECORD = "kubevip.io/epoch"
 
 #: An Ed25519 private key, PKCS #8, up to its 32 bytes (RFC 8410 7).
 _BEFORE_SEED = bytes.fromhex("302e020100300506032b657004220420")
 SEED_BYTES = 32
-
-#: A node remembers so many deleted Nodes, the newest ones.
-MOST_DELETED = 256
 
 
 class GroupError(ValueError):
@@ -103,7 +98,7 @@ def secret_file(secret: JsonObject) -> str:
 
 def known_founding(file: str, secret: JsonObject) -> Founding | None:
     """Return the content of a node's copy; None if it is that of another Secret, as after a new installation."""
-    copy = _parse_file(file)
+    copy = parse_object(file)
     try:
         return founding_of(copy) if copy.get("uid") == text(secret, "metadata", "uid") else None
     except GroupError:
@@ -126,61 +121,49 @@ def founding_of(secret: JsonObject) -> Founding:
     return Founding(key=found[KEY], founder=found[FOUNDER])
 
 
-def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_file: str, before: str = "") -> str:
-    """Return the file by which the election of `node` finds its group.
+def record_of(secret: JsonObject) -> EpochRecord | None:
+    """Return the record of the current epoch; None if the Secret has none that belongs to its key.
 
-    The file calls a Node deleted only if an earlier file listed it: an outdated list lacks the newest Nodes, too.
-
-    :param before: the file until now.
-    :raises GroupError: when the cluster does not know the address of this node.
+    :raises GroupError: when a field of the Secret is missing.
     """
-    by_name = {text(it, "metadata", "name"): it for it in nodes}
-    addresses = {name: _address_of(it) for name, it in by_name.items()}
-    known = _parse_file(before)
-    deleted = [name for name in (*texts(known, "deleted"), *texts(known, "nodes")) if name not in by_name]
-    own = addresses.pop(node, "")
-    if node in deleted:  # the node may lead, and has to give up its vote
-        own = text(known, "address")
-    try:
-        version = ip_address(own).version
-    except ValueError:
-        raise GroupError(f"node {node} has no InternalIP in the cluster yet") from None
-    others = sorted(it for it in addresses.values() if it and ip_address(it).version == version)
-    labels = inner(by_name.get(node, {}), "metadata", "labels")
-    data = {
-        "address": own,
-        "join": others,
-        "first": founding.founder == node,
-        "ca_key": key_file,
-        "zone": text(labels, ZONE),
-        "control_plane": CONTROL_PLANE in labels,
-        "nodes": sorted(by_name),
-        "deleted": deleted[-MOST_DELETED:],
+    found = parse_object(text(secret, "metadata", "annotations", RECORD))
+    if text(found, "key") != _digest_of(founding_of(secret)):
+        return None
+    return EpochRecord(
+        epoch=int(number(found, "epoch")),
+        index=int(number(found, "index")),
+        voters=frozenset(texts(found, "voters")),
+        promise_seconds=number(found, "promiseSeconds"),
+        leaderless=frozenset(texts(found, "leaderless")),
+        stopped=frozenset(texts(found, "stopped")),
+        revision=int(number(found, "revision")),
+    )
+
+
+def record_patch(secret: JsonObject, record: EpochRecord) -> JsonObject:
+    """Return the merge patch that writes the next revision of the record; it fails if the Secret has changed."""
+    fields = {
+        "key": _digest_of(founding_of(secret)),
+        "revision": record.revision + 1,
+        "epoch": record.epoch,
+        "index": record.index,
+        "voters": sorted(record.voters),
+        "promiseSeconds": record.promise_seconds,
+        "leaderless": sorted(record.leaderless),
+        "stopped": sorted(record.stopped),
     }
-    return json.dumps(data, indent=1) + "\n"
+    return {"metadata": {"resourceVersion": version_of(secret), "annotations": {RECORD: json.dumps(fields)}}}
 
 
-def _parse_file(file: str) -> JsonObject:
+def parse_object(json_text: str) -> JsonObject:
+    """Return the object that a text holds; an empty one for any other text."""
     try:
-        return as_mapping(json.loads(file))
+        return as_mapping(json.loads(json_text))
     except ValueError:
         return {}
 
 
-def kept_node(value: JsonObject) -> JsonObject:
-    """Return the kept fields of a Node: name, addresses, and the labels of its zone and role."""
-    labels = inner(value, "metadata", "labels")
-    kept = {label: labels[label] for label in (ZONE, CONTROL_PLANE) if label in labels}
-    metadata = {"name": text(value, "metadata", "name"), "labels": kept}
-    return {"metadata": metadata, "status": {"addresses": objects(value, "status", "addresses")}}
-
-
-def _address_of(node: JsonObject) -> str:
-    """Return the first address of a node that its kubelet calls its own; "" for none."""
-    for each in objects(node, "status", "addresses"):
-        if text(each, "type") == "InternalIP":
-            try:
-                return str(ip_address(text(each, "address")))
-            except ValueError:
-                continue
-    return ""
+def number(found: JsonObject, key: str) -> float:
+    """Return a field that is a number from 0 to 2**53; 0 for anything else."""
+    value = found.get(key)
+    return value if isinstance(value, int | float) and 0 <= value <= 2**53 else 0

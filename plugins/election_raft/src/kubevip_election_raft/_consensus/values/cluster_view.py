@@ -1,0 +1,29 @@
+"""What a Kubernetes API server knows about the members, as a member last read it from its group file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import field, frozen
+
+
+@frozen(kw_only=True)
+class RecordedVoters:
+    """The voters in the record on the API server, and the index of the log entry that set them."""
+
+    index: int
+    names: frozenset[str]
+
+
+@frozen(kw_only=True)
+class ClusterView:
+    """The facts by which the leader chooses the voters. All are empty outside Kubernetes.
+
+    `deleted` nodes are deleted or out of service. `draining` nodes are cordoned, or about to be deleted. `created` has
+    the time at which each Node was created, as text that sorts by time. `recorded` is None if nobody keeps a record.
+    """
+
+    deleted: frozenset[str] = frozenset()
+    draining: frozenset[str] = frozenset()
+    created: Mapping[str, str] = field(factory=dict[str, str])
+    recorded: RecordedVoters | None = None

@@ -1,0 +1,104 @@
+"""The files of the agent `k8s-group` in the state directory. With them a node can start while the API is away."""
+
+from __future__ import annotations
+
+import fcntl
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, to_thread
+
+from kubevip import save_file
+from kubevip_source_k8s._objects.quorum.group import parse_object
+from kubevip_source_k8s._objects.quorum.group_file import format_group_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from kubevip_k8s import JsonObject
+
+
+class GroupFiles:
+    """The group file at `path`, and the files beside it. All methods raise `OSError`.
+
+    `fields` is the content of the group file, and `secret_copy` this node's copy of the Secret.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._key_path = path.with_name("group.key")
+        self._copy_path = path.with_name("group-secret.json")
+        self._limiter = CapacityLimiter(1)
+        self.fields: JsonObject = {}
+        self.secret_copy = ""
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the group file tells the election to stay closed."""
+        return self.fields.get("suspended") is True
+
+    @property
+    def is_of_earlier_release(self) -> bool:
+        """Whether the group file was last written by a release that keeps no record of the epoch."""
+        return bool(self.fields) and "epoch" not in self.fields
+
+    async def load(self) -> None:
+        """Read the files that an earlier process has left."""
+        self.fields = parse_object(await to_thread.run_sync(_read_text, self._path, limiter=self._limiter))
+        self.secret_copy = await to_thread.run_sync(_read_text, self._copy_path, limiter=self._limiter)
+
+    async def save_secret_copy(self, copy: str) -> None:
+        """Keep a copy of the Secret."""
+        await to_thread.run_sync(save_file, self._copy_path, copy.encode(), limiter=self._limiter)
+        self.secret_copy = copy
+
+    async def save(self, fields: JsonObject, key: str) -> None:
+        """Write the group file and the key where they have changed."""
+        fields = {**fields, "ca_key": str(self._key_path)}
+        await to_thread.run_sync(self._write, fields, key, limiter=self._limiter)
+        self.fields = fields
+
+    async def suspend(self) -> None:
+        """Tell the election to stay closed."""
+        fields = {**self.fields, "suspended": True}
+        await to_thread.run_sync(save_file, self._path, format_group_file(fields), limiter=self._limiter)
+        self.fields = fields
+
+    async def read_member(self) -> tuple[str, bool]:
+        """Return the report of this node's election, "" if it has never run, and whether it runs now."""
+        return await to_thread.run_sync(self._read_member, limiter=self._limiter)
+
+    def _read_member(self) -> tuple[str, bool]:
+        is_running = _is_locked(self._path.with_suffix(".lock"))
+        return _read_text(self._path.with_suffix(".member")), is_running
+
+    def _write(self, fields: JsonObject, key: str) -> None:
+        """Write both files, in the order that the election needs.
+
+        The first key is written before the file that names it. A later key is written last: the election starts again
+        when it sees the key, and has to find the new founder in the file.
+        """
+        files = [(self._key_path, key.encode()), (self._path, format_group_file(fields))]
+        if self._key_path.exists():
+            files.reverse()
+        for path, content in files:
+            if not path.exists() or path.read_bytes() != content:
+                save_file(path, content)
+
+
+def _read_text(path: Path) -> str:
+    with suppress(FileNotFoundError, UnicodeDecodeError):
+        return path.read_text()
+    return ""
+
+
+def _is_locked(path: Path) -> bool:
+    """Return whether a process has locked the file. The election does so for as long as it is open."""
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except FileNotFoundError:
+        return False
+    return False

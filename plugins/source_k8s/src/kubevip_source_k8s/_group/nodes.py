@@ -1,0 +1,72 @@
+"""Knows the Nodes of the cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from anyio import current_time
+
+from kubevip import Backoff
+from kubevip_k8s import NODES, ChangeKind, Reflector, as_mapping
+from kubevip_k8s.fields import text
+from kubevip_source_k8s._objects.quorum.group_file import NodeInfo, read_node
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from random import Random
+
+    from kubevip_k8s import Api, Change
+
+REQUEST_SECONDS = 10.0
+PAGE_OBJECTS = 100
+
+#: Without the right to watch Nodes they are listed, more and more seldom.
+FIRST_PAUSE_SECONDS = 15.0
+LONGEST_PAUSE_SECONDS = 3600.0
+
+
+class NodeList:
+    """The Nodes of the cluster: watched, or listed now and then if the manifest gives no right to watch."""
+
+    def __init__(self, api: Api, rng: Random, on_change: Callable[[], None]) -> None:
+        self._api = api
+        self._rng = rng
+        self._on_change = on_change
+        self._watch = Reflector(api, NODES, keep=read_node, rng=rng)
+        self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        self._listed: list[NodeInfo] = []
+        self._list_at = current_time()
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        await self._watch.run(self._note_changes)
+
+    def _note_changes(self, changes: Sequence[Change[NodeInfo]]) -> None:
+        if any(change.kind is not ChangeKind.MODIFIED or change.object != change.old for change in changes):
+            self._on_change()
+
+    async def get(self, *, is_urgent: bool) -> list[NodeInfo]:
+        """Return the Nodes. The list may be out of date; without a watch it may be so by an hour unless `is_urgent`."""
+        if self._watch.synced.value and not self._watch.problem:
+            return list(self._watch.objects.values())
+        if is_urgent or current_time() >= self._list_at:
+            self._listed = await self.fetch()
+        if current_time() >= self._list_at:
+            self._list_at = current_time() + self._backoff.next(self._rng.random())
+        return self._listed
+
+    async def fetch(self) -> list[NodeInfo]:
+        """Return the Nodes as they are now. A list without a resourceVersion is never out of date."""
+        nodes: list[NodeInfo] = []
+        query = {"limit": str(PAGE_OBJECTS)}
+        while True:
+            page = await self._api.request(
+                "GET",
+                NODES.path(),
+                query=query,
+                timeout_seconds=REQUEST_SECONDS,
+                each=lambda item: nodes.append(read_node(as_mapping(item))),
+            )
+            query["continue"] = text(page, "metadata", "continue")
+            if not query["continue"]:
+                return nodes

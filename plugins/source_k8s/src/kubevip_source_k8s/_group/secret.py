@@ -1,0 +1,103 @@
+"""Reads and writes the Secret of the nodes that elect among themselves.
+
+The manifest brings the Secret empty. A node that finds it so fills it with a key; the API lets only one node do that.
+Emptying the Secret replaces the key. A Secret that a tool has replaced with the manifest's gets the same key back, from
+the copy that each node keeps.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from typing import TYPE_CHECKING
+
+from kubevip_k8s import MERGE_PATCH, SECRETS, AlreadyExists, Conflict, Forbidden, NotFound
+from kubevip_k8s.fields import inner
+from kubevip_source_k8s._objects.quorum.group import (
+    SEED_BYTES,
+    GroupError,
+    founding_of,
+    known_founding,
+    new_founding,
+    new_secret,
+    record_patch,
+    secret_patch,
+)
+
+if TYPE_CHECKING:
+    from kubevip_k8s import Api, JsonObject
+    from kubevip_source_k8s._config import K8sGroupConfig
+    from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
+
+log = logging.getLogger("kubevip.k8s")
+
+REQUEST_SECONDS = 5.0
+
+
+class GroupSecret:
+    """The Secret, as the node `node` uses it. All methods raise `ApiError`."""
+
+    def __init__(self, api: Api, config: K8sGroupConfig, node: str) -> None:
+        self._api = api
+        self._config = config
+        self._node = node
+        self._path = SECRETS.path(config.namespace, config.name)
+
+    async def read(self) -> JsonObject:
+        """Return the Secret as it is."""
+        return await self._api.request("GET", self._path, timeout_seconds=REQUEST_SECONDS)
+
+    async def read_or_fill(self, copy: str) -> JsonObject:
+        """Return the Secret, after giving it a key if it lacks one.
+
+        :param copy: this node's copy of the Secret.
+        :raises GroupError: when the Secret is missing or damaged.
+        """
+        while True:
+            try:
+                found = await self.read()
+            except NotFound:
+                found = None
+            new = new_founding(self._node, secrets.token_bytes(SEED_BYTES))
+            try:
+                if found is None:
+                    made = await self._create(new_secret(self._config.name, new))
+                elif (patch := secret_patch(found, known_founding(copy, found), new)) is not None:
+                    made = await self._fill(found, patch)
+                else:
+                    return found
+            except (AlreadyExists, Conflict):
+                continue  # another node was faster
+            if founding_of(made) == new:
+                log.info("wrote a key into Secret %s: this node founds the group", self._config.secret)
+            elif inner(made, "data") != inner(found, "data"):
+                log.info("wrote the group's key back into Secret %s, which was replaced", self._config.secret)
+            return made
+
+    async def write_record(self, secret: JsonObject, record: EpochRecord) -> None:
+        """Write the record of the epoch.
+
+        :raises Conflict: when the Secret has changed since it was read as `secret`.
+        """
+        await self._patch(record_patch(secret, record))
+
+    async def _patch(self, patch: JsonObject) -> JsonObject:
+        return await self._api.request(
+            "PATCH", self._path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+        )
+
+    async def _fill(self, secret: JsonObject, patch: JsonObject) -> JsonObject:
+        try:
+            return await self._patch(patch)
+        except Forbidden:
+            if inner(secret, "data"):
+                return secret  # the rights of the first manifests permit no mark
+            raise
+
+    async def _create(self, secret: JsonObject) -> JsonObject:
+        """Create the Secret, which the rights of earlier manifests permit."""
+        path = SECRETS.path(self._config.namespace)
+        try:
+            return await self._api.request("POST", path, body=secret, timeout_seconds=REQUEST_SECONDS)
+        except Forbidden as error:
+            raise GroupError(f"Secret {self._config.secret} is missing; apply the manifest again: {error}") from error

@@ -1,0 +1,173 @@
+"""The two files through which the agent `k8s-group` and this node's election talk to each other. Pure.
+
+The agent writes the group file: where the other nodes are, and what the API server has recorded. The election writes
+its report. docs/design-raft.md lists the fields of both.
+"""
+
+from __future__ import annotations
+
+import json
+from hashlib import sha256
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_k8s.fields import inner, objects, text, texts
+from kubevip_source_k8s._objects.quorum.epoch import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, number
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip_k8s import JsonObject
+
+ZONE_LABEL = "topology.kubernetes.io/zone"
+
+#: This label has a value on some clusters, and none on others.
+CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"
+
+#: With this taint an administrator declares that a node is powered off.
+OUT_OF_SERVICE_TAINT = "node.kubernetes.io/out-of-service"
+
+#: The taints with which Cluster Autoscaler, Karpenter and Cluster API mark a node that they are going to delete.
+DELETION_TAINTS = frozenset(
+    {
+        "ToBeDeletedByClusterAutoscaler",
+        "karpenter.sh/disrupted",
+        "karpenter.sh/disruption",
+        "node.cluster.x-k8s.io/outdated-revision",
+    }
+)
+
+#: A node remembers this many deleted Nodes, the newest ones.
+MAX_DELETED = 256
+
+
+@frozen(kw_only=True)
+class NodeInfo:
+    """The facts of a Node that the election needs. `address` is its first InternalIP, or empty."""
+
+    name: str
+    address: str
+    zone: str
+    created: str
+    is_control_plane: bool
+    is_draining: bool
+    is_out_of_service: bool
+
+
+def read_node(node: JsonObject) -> NodeInfo:
+    """Return the facts of a Node object."""
+    labels = inner(node, "metadata", "labels")
+    taints = {text(taint, "key") for taint in objects(node, "spec", "taints")}
+    is_cordoned = inner(node, "spec").get("unschedulable") is True
+    is_terminating = bool(text(node, "metadata", "deletionTimestamp"))
+    return NodeInfo(
+        name=text(node, "metadata", "name"),
+        address=_find_address(node),
+        zone=text(labels, ZONE_LABEL),
+        created=text(node, "metadata", "creationTimestamp"),
+        is_control_plane=CONTROL_PLANE_LABEL in labels,
+        is_draining=is_cordoned or is_terminating or bool(taints & DELETION_TAINTS),
+        is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
+    )
+
+
+def _find_address(node: JsonObject) -> str:
+    for each in objects(node, "status", "addresses"):
+        if text(each, "type") == "InternalIP":
+            try:
+                return str(ip_address(text(each, "address")))
+            except ValueError:
+                continue
+    return ""
+
+
+def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
+    """Return the facts of the Nodes that count as evidence."""
+    out_of_service = frozenset(node.name for node in nodes if node.is_out_of_service)
+    return Nodes(names=frozenset(node.name for node in nodes), out_of_service=out_of_service)
+
+
+def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject) -> JsonObject:
+    """Return the fields of the group file that describe the Nodes.
+
+    The file calls a Node deleted only if an earlier file listed it: an outdated list lacks the newest Nodes, too.
+
+    :param before: the group file until now.
+    :raises GroupError: when the cluster does not know the address of this node.
+    """
+    by_name = {node.name: node for node in sorted(nodes, key=lambda node: node.name)}
+    deleted = [name for name in (*texts(before, "deleted"), *texts(before, "nodes")) if name not in by_name]
+    own = by_name.get(own_name)
+    address = own.address if own is not None else ""
+    if own_name in deleted:  # the node may lead, and has to give up its vote
+        address = text(before, "address")
+    if not address:
+        raise GroupError(f"node {own_name} has no InternalIP in the cluster yet")
+    version = ip_address(address).version
+    others = [node.address for node in nodes if node is not own and node.address]
+    return {
+        "address": address,
+        "join": sorted(other for other in others if ip_address(other).version == version),
+        "zone": own.zone if own is not None else "",
+        "control_plane": own is not None and own.is_control_plane,
+        "nodes": list(by_name),
+        "deleted": deleted[-MAX_DELETED:],
+        "out_of_service": [name for name, node in by_name.items() if node.is_out_of_service],
+        "draining": [name for name, node in by_name.items() if node.is_draining],
+        "created": {name: node.created for name, node in by_name.items()},
+    }
+
+
+def describe_epoch(record: EpochRecord, founding: Founding, own_name: str, *, is_writable: bool) -> JsonObject:
+    """Return the fields of the group file that describe the record.
+
+    :param is_writable: False if the manifest gives no right to write a record. Then no node can start an epoch, and
+        the election changes its voters without waiting for the record.
+    """
+    is_first_epoch = record.epoch == 0 and record.index == 0
+    return {
+        "first": founding.founder == own_name if is_first_epoch else record.is_founded_by(own_name),
+        "epoch": record.epoch,
+        "promise_seconds": record.promise_seconds,
+        "needs_record": is_writable,
+        "voters": sorted(record.voters),
+        "voters_index": record.index,
+    }
+
+
+def format_group_file(fields: JsonObject) -> bytes:
+    """Return the content of the group file."""
+    return (json.dumps(fields, indent=1) + "\n").encode()
+
+
+def read_report(report: JsonObject, founding: Founding, *, is_running: bool) -> MemberReport:
+    """Return the report of the election. One that was written with another key says nothing of this group."""
+    if text(report, "key") != sha256(founding.key.encode()).hexdigest():
+        return MemberReport(is_running=is_running)
+    return MemberReport(
+        is_running=is_running,
+        epoch=int(number(report, "epoch")),
+        index=int(number(report, "voters_index")),
+        voters=frozenset(texts(report, "voters")),
+        promise_seconds=number(report, "promise_seconds"),
+        has_leader=is_running and report.get("has_leader") is True,
+        is_voter=report.get("is_voter") is True,
+        is_leader=report.get("is_leader") is True,
+    )
+
+
+def describe_silence(silent: Sequence[str], record: EpochRecord, secret: str) -> str:
+    """Say why there is no quorum, and name the command that helps.
+
+    :param secret: NAMESPACE/NAME of the Secret.
+    """
+    if record.voters:
+        names = " ".join(silent)
+        command = f"kubectl taint node {names} {OUT_OF_SERVICE_TAINT}=nodeshutdown:NoExecute"
+        return f"there is no quorum without {', '.join(silent)}. If these nodes are powered off, run: {command}"
+    namespace, _, name = secret.partition("/")
+    command = f"""kubectl -n {namespace} patch secret {name} --type merge -p '{{"data":null}}'"""
+    return f"there is no quorum, and the voters are not recorded. If the missing ones are powered off, run: {command}"

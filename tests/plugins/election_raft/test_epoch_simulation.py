@@ -1,0 +1,125 @@
+"""In Kubernetes the nodes replace a lost quorum by themselves, and no group ever has two holders."""
+
+import pytest
+from attrs import evolve
+from tests.stages import two_quick
+
+from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRules
+
+from .cluster import ViolationError
+from .epochs import InKubernetes
+from .weather import Weather
+
+CALM = Weather(loss=0.0, slow=0.0, duplication=0.0, groups=1)
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize("seed", two_quick(range(16)))
+def test_cluster_recovers_and_never_has_two_holders(seed):
+    InKubernetes(seed).run()  # raises ViolationError
+
+
+def settled(members, *, needs_record=True):
+    world = InKubernetes(1, weather=evolve(CALM, members=members, seconds=1000.0))
+    world.needs_record = needs_record
+    for machine in world.machines.values():
+        world.start(machine)
+    world.play(14.0)
+    return world
+
+
+def wait(world, seconds):
+    world.play(world.now + seconds)
+
+
+def holders(world):
+    return [name for name, machine in world.machines.items() if world.holds(machine, "g1")]
+
+
+def stop(world, name):
+    world.do(world.machines[name], lambda node, now: node.offer((), now, is_leaving=True))
+    wait(world, 2)
+    world._record_stop(world.machines[name], world.pods[name].rules)
+
+
+def test_silence_is_no_evidence_but_a_deleted_node_is():
+    world = settled(3)
+    world.crash(world.machines["n1"])
+    world.crash(world.machines["n2"])
+    wait(world, 30)
+    assert (holders(world), world.record.epoch) == ([], 0)
+    world._delete(world.machines["n1"])
+    wait(world, 6)
+    assert (holders(world), world.record.epoch // EPOCH_STEP) == (["n3"], 1)
+
+
+def test_nodes_that_reach_only_the_api_choose_one_holder():
+    world = settled(3)
+    world._blocked |= {(one, two) for one in world.machines for two in world.machines}
+    wait(world, 10)
+    assert len(holders(world)) == 1
+
+
+def test_cut_off_voter_can_vote_again_without_the_api():
+    world = settled(3)
+    world.leave_alone_with_api(world.machines["n3"])
+    wait(world, 15)
+    world.without_api = set(world.machines)
+    world._blocked.clear()
+    world.crash(world.machines["n1"])
+    wait(world, 3)
+    assert (len(holders(world)), world.record.epoch) == (1, 0)
+
+
+def test_only_voter_passes_its_vote_on_without_the_api():
+    world = settled(2)
+    world.without_api = set(world.machines)
+    stop(world, "n1")
+    wait(world, 1)
+    assert (world.machines["n2"].node.members, holders(world)) == (("n2",), ["n2"])
+
+
+def test_pair_is_recorded_again_when_its_second_node_is_replaced():
+    world = InKubernetes(1, weather=evolve(CALM, members=3, seconds=1000.0))
+    for name in ("n1", "n2"):
+        world.start(world.machines[name])
+    world.play(14.0)
+    world._delete(world.machines["n2"])
+    leader = world.machines["n1"].node
+    world.do(world.machines["n1"], lambda node, now: _remove(node, leader.guests["n2"], now))
+    world.start(world.machines["n3"])
+    wait(world, 10)
+    assert world.record.voters == {"n1", "n3"}
+
+
+def _remove(node, member, now):
+    node.change_members(member, is_removal=True, now=now)
+    return node.tick(now)
+
+
+def shrink_behind_a_partition(world):
+    """n1 and n2 lose n3 and the API server. n2 stops, and is deleted: n3 has evidence against two of three voters."""
+    world.leave_alone_with_api(world.machines["n3"])
+    wait(world, 2)
+    stop(world, "n2")
+    world._delete(world.machines["n2"])
+    wait(world, 15)
+
+
+def test_voters_stay_within_one_change_of_the_record():
+    world = settled(3)
+    shrink_behind_a_partition(world)
+    assert holders(world) == ["n3"]
+
+
+def test_simulator_finds_voters_that_run_ahead_of_the_record():
+    with pytest.raises(ViolationError, match="before the lease of"):
+        shrink_behind_a_partition(settled(3, needs_record=False))
+
+
+def test_simulator_finds_an_epoch_that_starts_without_a_majority(monkeypatch):
+    world = settled(3)
+    monkeypatch.setattr(EpochRules, "_has_enough", staticmethod(lambda record, stopped, nodes: bool(stopped)))
+    world.leave_alone_with_api(world.machines["n3"])
+    with pytest.raises(ViolationError, match="before the lease of"):
+        wait(world, 15)
