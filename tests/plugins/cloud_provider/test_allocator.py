@@ -7,6 +7,8 @@ from random import Random
 import pytest
 from tests.plugins.cloud_provider.services import Cluster, pools
 
+from kubevip_cloud_provider._allocation.allocator import Allocator
+
 BOTH = ("IPv4", "IPv6")
 
 
@@ -368,3 +370,14 @@ def test_older_service_cannot_take_a_given_address(names):
     cluster.services = {name: cluster.services[name] for name in names}
     cluster.restart()
     assert cluster.addresses("shop/new", "shop/old") == ["10.0.0.8", "10.0.0.9"]
+
+
+def test_reservation_ends_when_its_service_wants_no_address():
+    """The ConfigMap still has the reservation when the next cloud provider starts."""
+    cluster = Cluster(cidr_shop="10.0.0.8/30")
+    cluster.put("shop/gone", type="ClusterIP")
+    cluster.allocator = Allocator({cluster.services["shop/gone"]["metadata"]["uid"]: (ip_address("10.0.0.8"),)})
+    cluster.allocator.set_pools(cluster.pools)
+    cluster.tell("shop/gone")
+    cluster.put("shop/new")
+    assert cluster.addresses("shop/new") == "10.0.0.8"

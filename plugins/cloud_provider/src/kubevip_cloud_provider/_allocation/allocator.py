@@ -152,8 +152,8 @@ class Allocator:
             self.claims[key] = claim
             if early := self._early.pop(claim.uid, None):
                 self._reserved[key] = early
-            if self._reserved.get(key) == claim.given:
-                del self._reserved[key]
+            if self._reserved.get(key) == claim.given or not claim.is_served:
+                self._reserved.pop(key, None)
             self._mark(key)
         self._update_holdings(key, had, self._has(key))
         self._note_elsewhere(key, before, claim)
