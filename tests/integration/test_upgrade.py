@@ -150,6 +150,7 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(("nodes", "vips"), [(1, 1), (3, 20)], ids=["own chains", "shared chains"])
 def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, vips: int) -> None:
     """Transactions renewed that fence. Going back replaces the tables, and takes the address anew."""

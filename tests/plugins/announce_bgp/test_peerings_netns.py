@@ -363,6 +363,7 @@ def test_node_stays_fit_when_one_of_two_peerings_fails(lab):
     node.wait_for(lambda: states(node)["main"] == "established")
 
 
+@pytest.mark.timed
 def test_router_keeps_routes_for_a_graceful_restart(lab):
     node, router = lab
     configure(node, [peer("calm", "10.0.1.8", gracefulRestart="30s")], [vip("192.0.2.1")])

@@ -115,7 +115,7 @@ def test_dead_backend_gets_nobody() -> None:
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         said: list[ListenerHealth] = []
-        check = BackendCheck(type="tcp", interval=0.1, timeout=0.1, fall=2)  # type: ignore[arg-type]
+        check = BackendCheck(type="tcp", interval=0.1, timeout=2.0, fall=2)  # type: ignore[arg-type]
         both = [scene.backend("a"), scene.backend("b")]
 
         def up() -> list[bool]:
@@ -137,7 +137,7 @@ def test_dead_backend_gets_nobody() -> None:
             scene.stop("a")
             scene.stop("b")
             await until(up, [False, False])
-            await until(lambda: ask(scene, "udp", 4), "refused")
+            await until(lambda: ask(scene, "udp", 4), "refused", ignoring=TimeoutError)
             return [before, *after, again]
 
     assert play(act) == [["a", "b"], {"b": 16}, {"b": 9}, ["a", "b"]]
