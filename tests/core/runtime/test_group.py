@@ -63,7 +63,7 @@ class Rig:
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
         group = Group(name="api", election="raft")
-        task = GroupTask(group, self.group_state, self.elections, [self.announcer], self.context)
+        self.task = task = GroupTask(group, self.group_state, self.elections, [self.announcer], self.context)
         async with create_task_group() as tg:
             tg.start_soon(self.observers.follow, "ear", self)
             tg.start_soon(task.run)
@@ -104,6 +104,17 @@ async def test_election_learns_how_soon_others_may_take_over(rig: Rig) -> None:
         assert candidacy.soonest_takeover() == 0.5
         rig.announcer.put(None)
         assert candidacy.soonest_takeover() == 0
+
+
+async def test_election_learns_of_an_announcer_that_an_edit_adds(rig: Rig) -> None:
+    async with rig.running():
+        candidacy = rig.election.candidacies["api"]
+        asked = []
+        candidacy.fitness.follow(lambda _: asked.append(candidacy.soonest_takeover()))
+        added = Slot()
+        rig.task.add_announcers([added])
+        added.put(Slow(rig.record))
+        assert asked == [0.5]
 
 
 async def test_group_stands_again_after_an_election_failed(rig: Rig) -> None:

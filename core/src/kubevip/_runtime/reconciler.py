@@ -408,6 +408,9 @@ class Reconciler:
                 bound.set(self._listeners_of(unit))
                 task = VirtualIPTask(vip, group_state.campaign, announcers, bound, group_state.fitness, self._context)
                 self._note_earlier_failures(task, vip.announcers)
+                candidacy = self._running.get(("group", vip.group))
+                if candidacy is not None and isinstance(candidacy.task, GroupTask):
+                    candidacy.task.add_announcers(announcers)
                 return task
             case LoadBalancer() as balancer:
 

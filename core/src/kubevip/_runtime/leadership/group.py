@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -108,6 +109,7 @@ class GroupTask:
         self._stalls = context.stalls
         self._failovers = context.failovers
         self._problem = ""
+        self._following = ExitStack()
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
         self._reported: Leadership = Following()
@@ -155,11 +157,26 @@ class GroupTask:
                     stop_reporting_weights()
                     tg.cancel_scope.cancel()
         finally:
+            self._following.close()
             self._report_changes()
             self._unheld_groups.forget(self._group.name)
             self._failovers.forget(self._group.name)
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
+
+    def add_announcers(self, announcers: Iterable[Slot[Announcer]]) -> None:
+        """Also reserve time for the announcers that an edit has given to the group's virtual IPs."""
+        added = [announcer for announcer in announcers if announcer not in self._announcers]
+        self._announcers += tuple(added)
+        for announcer in added:
+            self._following.callback(announcer.content.follow(self._offer_again))
+            self._offer_again(announcer.content.value)
+
+    def _offer_again(self, announcer: Announcer | None) -> None:
+        """Make the election ask for `_soonest_takeover` again, if this announcer needs time to fall silent."""
+        if getattr(announcer, "soonest_takeover_seconds", 0.0):
+            offered = self._state.fitness.offered
+            offered.set(offered.value)
 
     @property
     def _is_barred(self) -> bool:
