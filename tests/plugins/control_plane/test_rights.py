@@ -98,12 +98,13 @@ SERVING = [
     Call(verb="create", resource=EVENTS, namespace="elsewhere"),
     Call(verb="get", resource=NODES, name="n1"),
 ]
+#: Pods with raft keep the record of their epoch, also while a roll-out replaces them with Pods of another election.
+RECORDING = [Call(verb=verb, resource=SECRETS, namespace="shop", name="kubevip-services") for verb in ("get", "patch")]
 #: The nodes elect among themselves: they take the Lease over from old Pods, which have the same account.
 FINDING = [
     Call(verb="create", resource=LEASES, namespace="shop", name="plndr-svcs-lock"),
     *(call for call in SERVING if (call.verb, call.resource) != ("create", LEASES)),
-    Call(verb="get", resource=SECRETS, namespace="shop", name="kubevip-services"),
-    Call(verb="patch", resource=SECRETS, namespace="shop", name="kubevip-services"),
+    *RECORDING,
     *following(NODES, None),
 ]
 RBAC = [*(call for call in standing("shop", "plndr-cp-lock") if call.verb != "create"), *SERVING]
@@ -123,7 +124,7 @@ PRINTED = {
     "daemonset for Services": (_objects.daemonset(FOR_SERVICES), FINDING),
     "daemonset for Services by Leases": (
         _objects.daemonset(evolve(FOR_SERVICES, election=ElectionKind.K8S)),
-        [*SERVING, *following(NODES, None)],
+        [*SERVING, *RECORDING, *following(NODES, None)],
     ),
     "daemonset for Services beside virtual IPs": (_objects.daemonset(BESIDE_VIPS), [*RBAC, *following(NODES, None)]),
     "rbac": (_objects.rbac(BY_LEASE), RBAC),

@@ -151,9 +151,11 @@ def _service_roles(
     to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
     if wanted.election is ElectionKind.ANYCAST:
         to_elect = election_rights(PROVIDER_LEASE) if wanted.gives_addresses else ()
+    # In a roll-out from raft to another election, the old Pods have to record in the Secret that they have stopped.
+    may_follow_raft = follows_nodes and not wanted.vips
     in_namespace = (
         *(any_lease_rights() if wanted.is_local_policy else to_elect),
-        *(group_rights(GROUP_SECRET) if wanted.finds_nodes else ()),
+        *(group_rights(GROUP_SECRET) if wanted.finds_nodes or may_follow_raft else ()),
         *(POOL_RIGHTS if wanted.gives_addresses else ()),
     )
     to_serve = _rights_to_services(wanted, follows_nodes=follows_nodes or wanted.routing is not None)

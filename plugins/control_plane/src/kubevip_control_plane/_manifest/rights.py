@@ -86,7 +86,7 @@ def group_rights(secret: str) -> tuple[Right, ...]:
             group="",
             resource="secrets",
             verbs=("get", "patch"),
-            why="read the key of the group; the first node writes it",
+            why="read the key of the nodes that elect by raft, and record their voters",
             names=(secret,),
         ),
     )
