@@ -26,6 +26,9 @@ EPOCH_STEP = 2**20
 #: A node lacks a quorum when it has known no leader for this long, plus the length of a promise.
 LEADERLESS_SECONDS = 2.0
 
+#: After a start it waits at least this long, plus a promise: all nodes may be starting, and will soon elect a leader.
+STARTING_SECONDS = 6.0
+
 #: An epoch that has never had a leader gets this much longer: its first node needs time to start.
 FORMING_SECONDS = 20.0
 
@@ -97,6 +100,7 @@ class EpochRules:
     def __init__(self, node: str, now: float) -> None:
         self._node = node
         self._epoch = 0
+        self._started_at = now
         self._leaderless_since = now
         self._suspended_since = now
 
@@ -143,11 +147,12 @@ class EpochRules:
 
     def _find_overdue_seconds(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> float:
         """Return for how long this node has lacked a quorum; a negative number if it does not."""
-        is_forming = record.index == 0 and not self._has_enough(record, record.stopped, nodes)
-        limit = LEADERLESS_SECONDS + member.promise_seconds
-        if is_forming:
-            limit += FORMING_SECONDS + 2 * record.promise_seconds
-        return now - self._leaderless_since - limit
+        due = self._leaderless_since + LEADERLESS_SECONDS + member.promise_seconds
+        if self._has_enough(record, record.stopped, nodes):
+            return now - due
+        if record.index == 0:
+            due += FORMING_SECONDS + 2 * record.promise_seconds
+        return now - max(due, self._started_at + STARTING_SECONDS + record.promise_seconds)
 
     @staticmethod
     def _has_enough(record: EpochRecord, stopped: frozenset[str], nodes: Nodes) -> bool:

@@ -1,0 +1,174 @@
+"""The agent `k8s-group` keeps the record of the epoch. The test plays the election, through its files."""
+
+import fcntl
+import json
+from hashlib import sha256
+from types import SimpleNamespace
+
+import pytest
+from anyio import sleep
+from anyio.lowlevel import checkpoint
+from tests.plugins.source_k8s.test_group_agent import ADDRESSES, EMPTY, SECRET, Node, cluster_of, running
+from tests.waiting import until
+
+from kubevip import Health
+from kubevip_k8s import EVENTS, MERGE_PATCH, NODES
+from kubevip_k8s.testing import SECRETS, Fail
+from kubevip_source_k8s._group import files
+from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord
+from kubevip_source_k8s._objects.quorum.group import RECORD, record_of
+from kubevip_source_k8s._objects.quorum.group_file import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+@pytest.fixture(autouse=True)
+def files_without_threads(monkeypatch):
+    """Virtual time would run on while a thread writes a file, and the agent's deadlines with it."""
+
+    async def run_sync(function, *arguments, limiter):
+        await checkpoint()
+        return function(*arguments)
+
+    monkeypatch.setattr(files, "to_thread", SimpleNamespace(run_sync=run_sync))
+
+
+@pytest.fixture
+def cluster():
+    cluster = cluster_of(*ADDRESSES)
+    cluster.put(SECRETS, EMPTY)
+    return cluster
+
+
+class Election:
+    """The election of a node, as its agent sees it."""
+
+    def __init__(self, node):
+        self._node = node
+        self._lock = (node.folder / "group.lock").open("w")
+        fcntl.flock(self._lock, fcntl.LOCK_SH)
+
+    def report(self, *, has_leader):
+        key = sha256(self._node.key.encode()).hexdigest()
+        said = {"key": key, "voters": [*ADDRESSES], "voters_index": 7, "is_voter": True, "promise_seconds": 0.2}
+        (self._node.folder / "group.member").write_text(json.dumps({**said, "has_leader": has_leader}))
+
+    def close(self):
+        self._lock.close()
+
+
+def record(cluster):
+    return record_of(cluster.get(SECRETS, "kube-system", "kubevip-services")) or EpochRecord()
+
+
+async def record_voters(node):
+    election = Election(node)
+    election.report(has_leader=True)
+    await until(lambda: node.file["voters"] == [*ADDRESSES])
+    return election
+
+
+async def taint(cluster, name):
+    change = {"spec": {"taints": [{"key": OUT_OF_SERVICE_TAINT, "effect": "NoExecute"}]}}
+    path = NODES.path(name=name)
+    await cluster.api().request("PATCH", path, body=change, content_type=MERGE_PATCH, timeout_seconds=1)
+
+
+async def test_voter_starts_an_epoch_only_on_evidence(cluster, tmp_path):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        election = await record_voters(node)
+        election.report(has_leader=False)
+        await until(lambda: node.reports[-1].reason)
+        assert f"kubectl taint node n2 n3 {OUT_OF_SERVICE_TAINT}=" in node.reports[-1].reason
+        assert (record(cluster).leaderless, node.file["suspended"]) == ({"n1"}, False)
+        await sleep(1)
+        events = await cluster.api().request("GET", EVENTS.path(), timeout_seconds=1)
+        assert [event["note"] for event in events["items"]] == [node.reports[-1].reason]
+
+        await taint(cluster, "n2")
+        await until(lambda: node.file["suspended"])
+        await sleep(2)
+        assert (record(cluster).stopped, record(cluster).epoch) == (set(), 0)  # its election still runs
+        election.close()
+        await until(lambda: node.file["epoch"])
+        assert (node.file["epoch"] // EPOCH_STEP, node.file["first"], node.file["suspended"]) == (1, True, False)
+
+
+async def test_stopped_voter_needs_the_api_to_start_again(cluster, tmp_path):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        (await record_voters(node)).close()
+    await node.agent.record_stop()
+    assert (record(cluster).stopped, node.file["suspended"]) == ({"n1"}, True)
+    cluster.fail(Fail(status=503), when=lambda request: request.method == "PATCH", times=2)
+    async with running(again := Node(cluster, tmp_path, "n1")):
+        assert again.file["suspended"]
+        await until(lambda: not again.file["suspended"])
+    assert record(cluster).stopped == set()
+
+
+@pytest.mark.parametrize("obstacle", ["the API is away", "the election runs on"])
+async def test_stop_is_not_recorded_unless_it_is_safe(cluster, tmp_path, obstacle):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        election = await record_voters(node)
+    if obstacle == "the API is away":
+        election.close()
+        cluster.fail(Fail(status=503), when=lambda request: True, times=100)
+    await node.agent.record_stop()
+    election.close()
+    assert (record(cluster).stopped, node.file["suspended"]) == (set(), False)
+
+
+async def test_record_is_cleared_after_an_earlier_release_ran(cluster, tmp_path):
+    """After a rollback the record still says that the nodes have stopped, although they run."""
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        (await record_voters(node)).close()
+    await node.agent.record_stop()
+    second = Node(cluster, tmp_path, "n2")
+    (second.folder / "group.json").write_text('{"address": "192.168.0.71"}')
+    async with running(second):
+        assert (record(cluster).voters, record(cluster).stopped, record(cluster).index) == (set(), set(), 7)
+
+
+async def test_election_needs_no_record_without_the_right_to_it(cluster, tmp_path):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        cluster.fail(Fail(status=403, reason="Forbidden"), when=lambda request: request.method == "PATCH", times=100)
+        election = Election(node)
+        election.report(has_leader=True)
+        await until(lambda: not node.file["needs_record"])
+        election.close()
+        assert node.reports[-1] == Health()
+
+
+@pytest.mark.parametrize("text", ["{", '{"key": "another"}'])
+async def test_damaged_record_is_written_again(cluster, tmp_path, text):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        election = await record_voters(node)
+        change = {"metadata": {"annotations": {RECORD: text}}}
+        await cluster.api().request("PATCH", SECRET, body=change, content_type=MERGE_PATCH, timeout_seconds=1)
+        await sleep(16)
+        assert record(cluster).voters == {*ADDRESSES}
+        election.close()
+
+
+@pytest.mark.parametrize(
+    "node",
+    [
+        {"spec": {"unschedulable": True}},
+        {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}},
+        *({"spec": {"taints": [{"key": key}]}} for key in sorted(DELETION_TAINTS)),
+    ],
+)
+def test_node_that_is_about_to_go_is_draining(node):
+    assert read_node(node).is_draining
+    assert not read_node({"spec": {"taints": [{"key": "dedicated"}]}}).is_draining
