@@ -206,6 +206,7 @@ def addresses_outlive_a_restart_of_all_pods(site):
         site.expect_addresses(name, address)
     site.change("gone", type="ClusterIP")
     site.expect_addresses("gone")
+    site.await_objects()  # the cloud provider has taken the address back
     site.stop("n1", "n2")
     site.start("n1", "n2")
     site.service("new")

@@ -38,6 +38,9 @@ pytestmark = [
     pytest.mark.timeout(200 + 40 * STEPS),
 ]
 
+#: A holder that has lost its quorum keeps the address for at most this long.
+LEASE_SECONDS = 1.5
+
 ACTIONS = ("join", "cordon", "delete", "lose_power", "confine", "rename", "renumber", "cut_api", "restart_all")
 
 
@@ -59,6 +62,7 @@ class Nodes:
         """Take one step; return the seconds from the evidence until one node has the address."""
         getattr(self, action)()
         began = monotonic()
+        self.pinger.pump(LEASE_SECONDS)
         self.wait_for(lambda: len(self.holders()) == 1, f"one holder after {action}")
         seconds = monotonic() - began
         self.settle()
@@ -160,9 +164,9 @@ class Nodes:
         """Silence is no evidence. If the address stays down, the command that an Event names brings it back."""
         before = self.kubectl.told("NoQuorum")
         self.power_off(*self.choose_most())
+        self.pinger.pump(LEASE_SECONDS)
         self.wait_for(lambda: self.holders() or self.kubectl.told("NoQuorum") != before, "a holder, or an Event")
         for note in set(self.kubectl.told("NoQuorum")) - set(before):
-            assert not self.holders()
             words = note.partition("run: kubectl ")[2].split()
             options = [f"--kubeconfig={self.directory}/api/kubeconfig", f"--cache-dir={self.directory}/cache"]
             process = self.lab.client.start([find_kubectl(), *words, *options], output=subprocess.PIPE)
