@@ -153,7 +153,8 @@ class Placing:
         if now < self.watchdog.review_at:
             return
         unserved: dict[str, Placement] = {}
-        placements = {} if self._promises.is_silent(now) else self._leader.log.agreed.placements
+        is_silent = self._promises.is_silent(now)
+        placements: Mapping[str, Placement] = {} if is_silent else self._leader.log.agreed.placements
         for placement, groups in groupby(placements, placements.__getitem__):
             process = placement.process
             if self._why_gone(process, now):

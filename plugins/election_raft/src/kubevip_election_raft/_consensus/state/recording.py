@@ -49,4 +49,4 @@ def _is_passing_vote(log: Log) -> bool:
     if len(voters) != 2 or index <= log.snapshot.index:
         return False
     before = log.find_members_at(index - 1)
-    return len(before.members) == 1 and list_names_to_record(before) == {voter.name for voter in voters}
+    return len(before.members) == 1 and list_names_to_record(before) == frozenset(voter.name for voter in voters)

@@ -57,7 +57,7 @@ class EpochRecord:
 
     def is_founded_by(self, node: str) -> bool:
         """Return whether `node` has started this epoch, and has yet to elect itself."""
-        return self.index == 0 and self.voters == {node}
+        return self.index == 0 and self.voters == frozenset({node})
 
 
 @frozen(kw_only=True)
