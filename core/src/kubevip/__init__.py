@@ -87,6 +87,7 @@ if TYPE_CHECKING:
     from kubevip.hookspecs import hookimpl as hookimpl
     from kubevip_keeper._backoff import Backoff as Backoff
     from kubevip_keeper._state.files import save_file as save_file
+    from kubevip_keeper.tls import make_tls_context as make_tls_context
 
 #: The module of each name above; a test compares it with the imports at the top.
 _HOMES = {
@@ -125,6 +126,7 @@ _HOMES = {
         "kubevip.hookspecs": "hookimpl",
         "kubevip_keeper._backoff": "Backoff",
         "kubevip_keeper._state.files": "save_file",
+        "kubevip_keeper.tls": "make_tls_context",
     }.items()
     for name in names.split()
 }

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.pem import FOLDER, key_of, opened
+from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -89,7 +90,12 @@ class Certificates:
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
 
     def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        if self._ca_file is None:
+            context = make_tls_context(is_server=True)
+        else:
+            with opened([self._ca_file], contents) as (authorities,):
+                context = make_tls_context(ca_file=authorities, is_server=True)
+            context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
         if self._least_version == "1.3":
             context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self._ciphers is not None:
@@ -102,10 +108,6 @@ class Certificates:
             context.set_alpn_protocols(["http/1.1"])
         else:
             context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
-        if self._ca_file is not None:
-            with opened([self._ca_file], contents) as (authorities,):
-                context.load_verify_locations(authorities)
-            context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
         return context
 
     def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> None:

@@ -14,6 +14,7 @@ from termios import FIONREAD
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kubevip_dataplane.pem import opened
+from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
@@ -216,14 +217,11 @@ def client_context(
     :param contents: the content of the files, from the control process; None: the files are read here.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if not verify:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    elif ca_file is None:
-        context.load_default_certs()
-    else:
+    if verify and ca_file is not None:
         with opened([ca_file], contents) as (authorities,):
-            context.load_verify_locations(authorities)
+            context = make_tls_context(ca_file=authorities)
+    else:
+        context = make_tls_context(verify=verify)
     if certificate is not None:
         with opened(certificate, contents) as (cert_file, key_file):
             context.load_cert_chain(cert_file, key_file)

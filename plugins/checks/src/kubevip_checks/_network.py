@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread
 from anyio.streams.tls import TLSStream
 
-from kubevip import CheckResult
+from kubevip import CheckResult, make_tls_context
 from kubevip_checks._config import show_server
 from kubevip_observing.client import Reply, get
 
@@ -77,15 +77,11 @@ class HttpCheck:
         return await get(stream, self._config.path, headers, most_bytes=HEAD_LIMIT, wants_body=lambda _: False)
 
     def _make_context(self) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if self._config.ca_file is None:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-            return context
+        ca_file = self._config.ca_file
         try:
-            context.load_verify_locations(self._config.ca_file)
+            return make_tls_context(ca_file=ca_file, verify=ca_file is not None)
         except OSError as error:
-            raise OSError(f"caFile {self._config.ca_file}: {_explain(error)}") from None
-        return context
+            raise OSError(f"caFile {ca_file}: {_explain(error)}") from None
 
 
 def _explain(error: BaseException) -> str:

@@ -50,9 +50,9 @@ def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> 
 def _try_ca_file(config: TcpConfig | HttpConfig, outlook: Outlook) -> tuple[Problem, ...]:
     if isinstance(config, TcpConfig) or config.ca_file is None:
         return ()
-    import ssl
+    from kubevip import make_tls_context  # imports ssl
 
-    return outlook.try_file("caFile", config.ca_file, lambda path: ssl.create_default_context(cafile=path))
+    return outlook.try_file("caFile", config.ca_file, lambda path: make_tls_context(ca_file=path))
 
 
 def describe_process_check(config: ProcessConfig, outlook: Outlook) -> Description:

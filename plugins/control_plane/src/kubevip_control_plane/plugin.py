@@ -32,18 +32,17 @@ def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description
 
     The installer may not have made them yet, so a missing file counts only against an edit of a running node.
     """
-    import ssl
-
+    from kubevip import make_tls_context  # imports ssl
     from kubevip_control_plane._check.apiserver import url_of
 
     def load_pair(path: Path) -> None:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(path, config.key_file, password="")
+        make_tls_context(verify=False).load_cert_chain(path, config.key_file, password="")
 
     ca_file, cert_file, key_file = (
         path if path is not None and (outlook.asker == "daemon" or os.path.exists(path)) else None
         for path in (config.ca_file, config.cert_file, config.key_file)
     )
-    problems = outlook.try_file("caFile", ca_file, lambda path: ssl.create_default_context(cafile=path))
+    problems = outlook.try_file("caFile", ca_file, lambda path: make_tls_context(ca_file=path))
     of_key = outlook.try_file("keyFile", key_file, lambda path: path.read_bytes())
     problems += of_key or outlook.try_file("certFile", key_file and cert_file, load_pair)
     return Description(lines=(f"{url_of(config)} (as {config.server_name})",), problems=problems)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import ssl
 from datetime import UTC, datetime
 from http.client import HTTPException
 from typing import TYPE_CHECKING
@@ -12,6 +11,7 @@ from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector, ProxyHandl
 
 from anyio import move_on_after, sleep, to_thread
 
+from kubevip import make_tls_context
 from kubevip_observing.changes import DeliveryError
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ class Webhook:
         opener = OpenerDirector()
         opener.add_handler(ProxyHandler())
         opener.add_handler(HTTPHandler())
-        opener.add_handler(HTTPSHandler(context=ssl.create_default_context(cafile=self._config.ca_file)))
+        opener.add_handler(HTTPSHandler(context=make_tls_context(ca_file=self._config.ca_file)))
         return opener
 
 

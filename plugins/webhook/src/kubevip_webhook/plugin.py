@@ -32,12 +32,11 @@ async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Obse
 
 def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
     """Describe the changes that are posted, and their server; try the files."""
-    import ssl
-
+    from kubevip import make_tls_context  # imports ssl
     from kubevip_webhook._posting import read_token
 
     problems = outlook.try_file("tokenFile", config.token_file, read_token)
-    problems += outlook.try_file("caFile", config.ca_file, lambda path: ssl.create_default_context(cafile=path))
+    problems += outlook.try_file("caFile", config.ca_file, lambda path: make_tls_context(ca_file=path))
     return Description(lines=(f"posts {', '.join(config.events)} to {config.server}",), problems=problems)
 
 

@@ -10,6 +10,8 @@ import ssl
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from kubevip import make_tls_context
+
 if TYPE_CHECKING:
     from collections.abc import Generator
 
@@ -40,17 +42,11 @@ def tls_context(credentials: Credentials) -> ssl.SSLContext:
     :raises OSError: the CA, the certificate or its key is broken (`ssl.SSLError`).
     :raises ValueError: the CA has no certificate in it.
     """
-    context = ssl.create_default_context(cadata=credentials.authority or None)
-    # Python 3.13 asks for key identifiers that the CAs of many clusters lack; Go's clients do not.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
+    context = make_tls_context(ca_text=credentials.authority, verify=credentials.is_verified)
     if credentials.certificate:
         # OpenSSL takes certificates of a client from a file only
         with _in_memory(credentials.certificate) as certificate, _in_memory(credentials.key) as key:
             context.load_cert_chain(certificate, key, password="")  # "": never ask a terminal
-    if not credentials.is_verified:  # the kubeconfig asks for that
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
     return context
 
 

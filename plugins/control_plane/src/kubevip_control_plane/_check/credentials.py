@@ -8,6 +8,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
+from kubevip import make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS, Installer
 
@@ -104,11 +105,8 @@ def _read_token(path: Path) -> str:
 
 
 def _make(files: TlsFiles) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
+    context = make_tls_context(ca_file=files.ca)
     context.set_alpn_protocols(["http/1.1"])
-    context.load_verify_locations(files.ca)
     if files.cert is not None:
         context.load_cert_chain(files.cert, files.key, password=_no_password)
     return context

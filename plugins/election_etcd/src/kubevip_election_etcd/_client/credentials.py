@@ -12,6 +12,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from kubevip import make_tls_context
 from kubevip_election_etcd._client.errors import EtcdError
 
 
@@ -30,14 +31,12 @@ class Credentials:
 
         :raises EtcdError: a file cannot be read, or holds something else; names it.
         """
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.set_alpn_protocols(["h2"])
         if self.ca_file is None:
-            context.load_default_certs()
+            context = make_tls_context()
         else:
             with _naming_file("caFile", self.ca_file):
-                context.load_verify_locations(self.ca_file)
+                context = make_tls_context(ca_file=self.ca_file)
+        context.set_alpn_protocols(["h2"])
         if self.cert_file is not None:
             with _naming_file("certFile and keyFile", self.cert_file):
                 context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for one

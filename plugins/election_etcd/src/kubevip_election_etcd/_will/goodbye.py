@@ -1,6 +1,6 @@
 """The last will of a node: its parent process revokes the lease, with a request that was finished beforehand.
 
-Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
+It imports only the standard library and the keeper, which runs it. A notice, not a cleanup: it is sent only when the
 addresses were taken down. gRPC is HTTP/2 (RFC 9113), of which one call needs little: the request is bytes, and of the
 answer only its kind is read.
 """
@@ -11,6 +11,8 @@ import json
 import socket
 import ssl
 import time
+
+from kubevip_keeper.tls import make_tls_context
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
@@ -138,12 +140,8 @@ class _Call:
 
 
 def _context(will: Mapping[str, str]) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = make_tls_context(ca_file=will["ca"])
     context.set_alpn_protocols(["h2"])
-    if will["ca"]:
-        context.load_verify_locations(will["ca"])
-    else:
-        context.load_default_certs()
     if will["certificate"]:
         context.load_cert_chain(will["certificate"], will["key"], password="")  # never prompt for one
     return context

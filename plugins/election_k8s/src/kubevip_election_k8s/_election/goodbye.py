@@ -1,6 +1,6 @@
 """Releases the Leases of a holder that died; run by its parent process as a last will.
 
-Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
+It imports only the standard library and the keeper, which runs it. A notice, not a cleanup: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
 release another holder's Lease, whenever it arrives. Without the right to patch, the will reads the Lease, carries out
 the patch itself, and updates that version.
@@ -13,6 +13,8 @@ import os
 import socket
 import ssl
 import time
+
+from kubevip_keeper.tls import make_tls_context
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
@@ -112,15 +114,7 @@ def _connect(access: Mapping[str, str]) -> socket.socket:
 
 
 def _context(access: Mapping[str, str]) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
-    if access.get("is_unverified"):  # the kubeconfig asks for it
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    elif access.get("ca"):
-        context.load_verify_locations(cadata=access["ca"])
-    else:
-        context.load_default_certs()
+    context = make_tls_context(ca_text=access.get("ca"), verify=not access.get("is_unverified"))
     if access.get("certificate"):
         with _Unnamed(access["certificate"]) as certificate, _Unnamed(access["key"]) as key:
             context.load_cert_chain(certificate, key, password="")  # never prompt for one

@@ -1,0 +1,47 @@
+"""Makes the TLS contexts for all peers outside kubevip, by one policy that is the same on every Python.
+
+`ssl.create_default_context` changes its rules between Python versions. The policy here is that of curl and of Go's
+clients, with which operators test their certificates:
+
+- TLS 1.2 or later.
+- Every certificate among the given CAs is trusted, also that of an intermediate CA.
+- A CA needs no keyUsage and no key identifiers. `openssl req -x509` writes none, and many clusters have such CAs.
+
+This module imports only the standard library, so that workers and cleanup actions can use it. Other code uses it as
+`kubevip.make_tls_context`.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+
+
+def make_tls_context(
+    *,
+    ca_file: str | os.PathLike[str] | None = None,
+    ca_text: str | None = None,
+    verify: bool = True,
+    is_server: bool = False,
+) -> ssl.SSLContext:
+    """Return a context that trusts the given CAs. The caller adds its own certificate, if it has one.
+
+    A client without `ca_file` and `ca_text` trusts the CAs of the machine. A server requires a client certificate only
+    if it is given CAs. May block.
+
+    :param ca_text: certificates in PEM format.
+    :param verify: False: a client accepts any server.
+    :raises OSError: when the CAs cannot be read, or are no certificates.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if not verify:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    elif ca_file or ca_text:
+        context.load_verify_locations(cafile=ca_file or None, cadata=ca_text or None)
+        context.verify_mode = ssl.CERT_REQUIRED
+    elif not is_server:
+        context.load_default_certs()
+    return context
