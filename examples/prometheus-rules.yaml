@@ -76,6 +76,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses its configuration, and goes on with the one before"
+      - alert: KubevipCertificate
+        expr: kubevip_certificate_problem == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} has expired, expires soon, or does not fit its use"
       - alert: KubevipServiceDown
         expr: kubevip_service_up == 0
         for: 5m

@@ -16,7 +16,7 @@ from functools import cache
 from importlib import import_module
 from itertools import pairwise
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import attrs
 
@@ -103,6 +103,8 @@ def keys_within(kind: Any, key: str) -> Iterator[tuple[str, str, str]]:
 def show_type(kind: Any) -> str:
     """Say in words what a file may have for a type."""
     origin, inner = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        return show_type(inner[0])
     if origin in (Union, UnionType):
         return " or ".join(show_type(it) for it in inner if it is not NoneType)
     if origin is Literal:

@@ -178,6 +178,13 @@ def break_certificate(site):
         yield
 
 
+def serve_other_name(site):
+    tls = {"certificates": [{"certFile": str(Authority(site.folder).issue("other.example"))}]}
+    routes = [{"host": "shop.example", "answer": {"status": 200, "text": "hello"}}]
+    balancer = {"name": "tls", "type": "http", "port": 443, "bindTo": [*VIPS], "http": {"tls": tls, "routes": routes}}
+    return edited(site, balancers=[balancer])
+
+
 def add_address_outside_subnet(site):
     vip = {"name": "far", "address": "192.0.2.99", "group": "raft", "interface": "vrrp", "announce": ["address", "arp"]}
     return edited(site, vips=[vip])
@@ -304,6 +311,7 @@ OF_THE_HOLDER = {
     start_with_slow_announcer: ({ProblemKind.ELECTION_WARNING}, set()),
     fail_hook: ({ProblemKind.SERVICE_PROBLEM}, set()),
     break_certificate: ({ProblemKind.LISTENER_AT_RISK}, set()),
+    serve_other_name: ({ProblemKind.CERTIFICATE}, set()),
     add_address_outside_subnet: ({ProblemKind.VIP_WARNING, ProblemKind.MEMBER_DIFFERS}, set()),
     stop_other_node: ({ProblemKind.MEMBER_SILENT}, set()),
     refuse_connections_to_other_node: ({ProblemKind.MEMBER_UNREACHABLE}, set()),

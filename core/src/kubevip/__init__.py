@@ -59,6 +59,17 @@ if TYPE_CHECKING:
     from kubevip._contract.places import Places as Places
     from kubevip._contract.places import Problem as Problem
     from kubevip._contract.places import Severity as Severity
+    from kubevip._contract.roles import CaFile as CaFile
+    from kubevip._contract.roles import CertificateSource as CertificateSource
+    from kubevip._contract.roles import ClientCertificateFile as ClientCertificateFile
+    from kubevip._contract.roles import CommandLine as CommandLine
+    from kubevip._contract.roles import GroupName as GroupName
+    from kubevip._contract.roles import MemberName as MemberName
+    from kubevip._contract.roles import NodeName as NodeName
+    from kubevip._contract.roles import Secret as Secret
+    from kubevip._contract.roles import ServedName as ServedName
+    from kubevip._contract.roles import ServerCertificateFile as ServerCertificateFile
+    from kubevip._contract.roles import VirtualAddress as VirtualAddress
     from kubevip._contract.scalars import Duration as Duration
     from kubevip._contract.scalars import IPAddress as IPAddress
     from kubevip._contract.scalars import Port as Port
@@ -99,6 +110,10 @@ _HOMES = {
             " Target Will"
         ),
         "kubevip._contract.backend_check": "BackendCheck CheckStep",
+        "kubevip._contract.roles": (
+            "CaFile CertificateSource ClientCertificateFile CommandLine GroupName MemberName NodeName Secret"
+            " ServedName ServerCertificateFile VirtualAddress"
+        ),
         "kubevip._contract.scalars": "Duration IPAddress Port",
         "kubevip._contract.desired": (
             "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"

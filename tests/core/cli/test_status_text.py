@@ -539,3 +539,19 @@ def test_status_notes_an_election_that_is_not_exclusive() -> None:
     status = status_of(Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}})
     assert "note: election pair is not exclusive: a partition can leave two holders" in render(status)
     assert degraded(status) == []
+
+
+def test_thousand_backends_that_are_down_make_a_short_row() -> None:
+    backends = [{"name": f"10.0.{it // 250}.{it % 250}:80", "reason": "connection refused"} for it in range(1000)]
+    lines = render({"listeners": [{"name": "web", "backends": backends}]}, check=True).splitlines()
+    assert "and 997 more" in lines[2]
+    assert max(map(len, lines)) < 250
+
+
+def test_reason_for_waiting_is_one_sentence() -> None:
+    for waiting, line in (("waiting to be replaced", "waiting to be replaced"), ("etcd", "waiting for etcd")):
+        assert render({"elections": [{"name": "raft", "waiting": waiting}]}).splitlines()[1] == line
+
+
+def test_digest_of_the_file_is_not_called_config() -> None:
+    assert "  file 27c0a648" in render({"config": {"digest": "5f0c1a9e", "text_digest": "27c0a648"}})

@@ -116,7 +116,7 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     ),
     "commas in an address": (
         {"192.0.2.9": "192,0,2,9"},
-        ["12: 0 stands where a key is expected: is the comma before it one too many? A key is text: quote it"],
+        ["12: a number stands where a key is expected: is the comma before it one too many? A key is text: quote it"],
     ),
     "one name twice": (
         {"port: 6444}]\n": "port: 6444}]\n- {name: kube-apiserver, type: tcp, port: 81, bindTo: all, backends: []}\n"},
@@ -151,16 +151,16 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     "Helm": (
         {"192.0.2.9": "{{ .Values.vip }}", "192.0.2.1}": "{{ .Values.n1 }}}"},
         [
-            '6: "{{ .Values.n1 }}" is a placeholder that nobody has filled in',
-            '12: "{{ .Values.vip }}" is a placeholder that nobody has filled in',
+            '6: "{{...}}" is a placeholder that nobody has filled in',
+            '12: "{{...}}" is a placeholder that nobody has filled in',
         ],
     ),
-    "shell": ({"192.0.2.9": "${VIP}"}, ['12: "${VIP}" is a placeholder that nobody has filled in']),
+    "shell": ({"192.0.2.9": "${VIP}"}, ['12: "${...}" is a placeholder that nobody has filled in']),
     "quoted placeholder": (
         {"192.0.2.9": '"${VIP}"', "election: raft": 'election: "{{ election }}"'},
         [
-            '10: groups.api.election: "{{ election }}" is a placeholder that nobody has filled in',
-            '12: virtualIPs[0].address: "${VIP}" is a placeholder that nobody has filled in',
+            '10: groups.api.election: "{{...}}" is a placeholder that nobody has filled in',
+            '12: virtualIPs[0].address: "${...}" is a placeholder that nobody has filled in',
         ],
     ),
     "typographic quotes": (

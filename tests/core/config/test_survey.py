@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 
     from kubevip import Host
 
+UNUSED_GROUP = (
+    "warning c.yaml:4: groups.spare: no virtual IP is in this group, so its settings have no effect: "
+    "add `group: spare` to a virtual IP"
+)
 CONFIG = """\
 apiVersion: kubevip/v1
 elections:
@@ -129,6 +133,7 @@ def test_survey_places_what_providers_find(config: Path) -> None:
     found = survey(Options(config=config, node="n2"), REGISTRY)
     assert told(found, config) == [
         "error c.yaml:3: elections.vote.members[1].name: has no key",
+        UNUSED_GROUP,
         "warning c.yaml:6: virtualIPs[0].interface: is unplugged",
     ]
     assert len(found.errors) == 1
@@ -138,6 +143,7 @@ def test_check_refuses_what_the_daemon_here_would_refuse(config: Path) -> None:
     found = survey(Options(config=config, node="n2"), REGISTRY, is_about_file=True)
     assert told(found, config) == [
         "error c.yaml:3: elections.vote.members[1].name: has no key",
+        UNUSED_GROUP,
         "warning c.yaml:6: virtualIPs[0].interface: is unplugged",
     ]
     assert answers(found)[0] == (None, "n2 votes for a b")
@@ -170,7 +176,7 @@ def test_check_works_when_this_machine_is_no_member(config: Path) -> None:
         survey(Options(config=config), REGISTRY)
     found = survey(Options(config=config), REGISTRY, is_about_file=True)
     assert (found.node, found.is_here) == ("n1", False)
-    assert told(found, config) == ["warning c.yaml:3: elections.vote.members[1].name: has no key"]
+    assert told(found, config) == ["warning c.yaml:3: elections.vote.members[1].name: has no key", UNUSED_GROUP]
 
 
 OWN = Machine(
@@ -238,6 +244,7 @@ def test_survey_tells_all_problems_when_the_text_has_some(config: Path) -> None:
     assert found.is_refused
     assert told(found, config) == [
         "error c.yaml:3: elections.vote.members[1].name: has no key",
+        UNUSED_GROUP,
         "warning c.yaml:6: virtualIPs[0].interface: is unplugged",
         "error c.yaml:7: virtualIPs[1].announce[0]: there is no announcer 'wier', did you mean \"wire\"?",
         "error c.yaml:10: loadBalancers[1].port: expected an integer 1-65535, got 0",

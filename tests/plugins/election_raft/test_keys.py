@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -140,13 +140,11 @@ def test_name_counts_as_a_dns_name_only(tmp_path: Path) -> None:
         load_keys(make_own(tmp_path / "star", "*"), "n1")
 
 
-def test_keys_warn_when_they_expire_soon_or_include_the_ca_key(tmp_path: Path) -> None:
-    soon = datetime.now(UTC) + timedelta(days=7)
-    folder = make_own(tmp_path / "own", "n1", last=soon)
+def test_keys_warn_when_they_include_the_ca_key(tmp_path: Path) -> None:
+    folder = make_own(tmp_path / "own", "n1")
     (folder / "ca.key").touch()
-    key, expiry = load_keys(folder, "n1").warnings
+    (key,) = load_keys(folder, "n1").warnings
     assert "ca.key: anybody who reads it can vote as any member; keep it on no member" in key
-    assert f"expires at {soon:%Y-%m-%d %H:%M} UTC" in expiry
 
 
 def test_secrets_do_not_show(keys: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -55,7 +56,9 @@ def test_change_is_asked_of_the_daemon_and_its_words_are_printed(
 def test_list_prints_a_line_for_each_member(capsys: pytest.CaptureFixture[str]) -> None:
     row = {"name": "n1", "address": "192.0.2.1:10000", "state": "leader"}
     assert run(FakeClient({"members": [row]}), "list") == 0
-    assert capsys.readouterr().out == "n1\t192.0.2.1:10000\tleader\n"
+    assert capsys.readouterr().out == "NAME\tADDRESS\tSTATE\nn1\t192.0.2.1:10000\tleader\n"
+    assert run(FakeClient({"members": [row]}), "list", "--json") == 0
+    assert json.loads(capsys.readouterr().out) == {"members": [row]}
 
 
 def test_list_says_who_is_a_witness(capsys: pytest.CaptureFixture[str]) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 from kubevip._cli import commands
 from kubevip._config.options import LOG_FORMATS, LOG_LEVELS, options_from
 from kubevip.errors import ConfigError, KubevipError, NoDaemonError, NotPermittedError, PluginError
+from kubevip.status import redact
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_keeper._state.place import PlaceError
 
@@ -137,7 +138,7 @@ def status_of(error: KubevipError) -> int:
 
 
 def _fail(message: str, status: int) -> int:
-    sys.stderr.write(f"kubevip: {message}\n")
+    sys.stderr.write(f"kubevip: {redact(message)}\n")
     return status
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip.status import OutageRow, ProblemKind, date, printable, problems_of, read_status
+from kubevip.status import OutageRow, ProblemKind, date, list_some, printable, problems_of, read_status
 from kubevip.status._problems import DIGEST_LENGTH, describe_down_backends
 from kubevip.status._words import NOT_EXCLUSIVE, aligned, clock, millis, span
 from kubevip_keeper._exit_status import BAD_RESULT
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 WATCH_SECONDS = 1.0
 CLEAR = "\x1b[H\x1b[2J\x1b[3J"  # to the top, then all of the screen and what was scrolled away (xterm)
 _TIMEOUT_SECONDS = 5.0
+
+#: A row names so many backends that are down, and so many that are drained. `--json` has all of them.
+MAX_BACKENDS = 3
 
 #: Problems that stand above the tables, and problems that a table shows.
 _ABOVE = (ProblemKind.CONFIG_REFUSED, ProblemKind.NO_MAJORITY, ProblemKind.ELECTION_WAITS)
@@ -103,9 +106,8 @@ def _heading(status: Status) -> str:
     config = status.config
     digest = (config.text_digest or config.digest)[:DIGEST_LENGTH] or "-"
     parts = [status.node or "?", f"kubevip {status.version or '?'}", f"up {span(status.up_seconds)}"]
-    parts.append(
-        f"config {digest}" + (f" since {clock(config.since, status.time)}" if config.since is not None else "")
-    )
+    since = f" since {clock(config.since, status.time)}" if config.since is not None else ""
+    parts.append(f"{'file' if config.text_digest else 'config'} {digest}{since}")  # the column CONFIG has the other one
     if status.fence:
         parts.append("unfenced" if status.unfenced else f"fence {status.fence}")
     return "  ".join(parts)
@@ -155,7 +157,8 @@ def _listeners(status: Status) -> Iterator[list[str]]:
     for it in status.listeners:
         connections = f"{it.connections}" + (f" ({it.waiting} waiting)" if it.waiting else "")
         count = "{}/{}".format(*it.count_backends()) if it.backends else "-"
-        down = "; ".join((*describe_down_backends(it, status.time).values(), *_drained_backends(it)))
+        kinds = ([*describe_down_backends(it, status.time).values()], [*_drained_backends(it)])
+        down = "; ".join(list_some(named, MAX_BACKENDS, separator="; ") for named in kinds if named)
         yield _cells(
             it.name, it.on, it.proxy, connections if it.is_listening else "closed", f"{count}  {down}".rstrip()
         )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from kubevip._config.resolved import ResolvedInstance
+from kubevip._config.structuring.hints import TYPE_ADVICE
 from kubevip._config.structuring.structure import structure
 from kubevip._contract.desired import Instance, Kind, Section
 from kubevip._contract.places import Places
@@ -104,6 +105,6 @@ class Instances:
         providers = self.registry.providers(kind)
         types = (protocol for provider in providers.values() for protocol in provider.protocols)
         known = dict.fromkeys(types if is_type else (*configured, *providers))
-        if meant := self._guesses.did_you_mean(name, known):
+        if meant := (is_type and TYPE_ADVICE.get(name)) or self._guesses.did_you_mean(name, known):
             return f"there is no {'type' if is_type else kind.value} {name!r}{meant}"
         return self.registry.why_missing(kind, name)

@@ -245,7 +245,7 @@ class Sources:
             if by_source[name].digest:  # a file that a person changed; objects of a cluster change all the time
                 digest = by_source[name].text_digest or by_source[name].digest  # as `status` shows it
                 logger.info("configuration in force source=%s digest=%s", name, digest)
-                self._notify("configuration", f"the configuration of source {name} is in force, with digest {digest}")
+                self._notify("configuration", f"a changed configuration is in force: {name} {digest}")
                 self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing
             else:
                 logger.debug("configuration in force source=%s", name)

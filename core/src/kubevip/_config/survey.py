@@ -13,6 +13,8 @@ from attrs import evolve, field, frozen
 from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import load, load_plugins, node_name
 from kubevip._config.resolve import resolve
+from kubevip._config.review.certificates import find_certificate_problems
+from kubevip._config.review.unused import find_unused
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
@@ -101,6 +103,9 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
         without_keys = _problems_of(_ask_providers(insecure, resolved, node, machine, "elsewhere", later))
         errors = errors_of(_problems_of(answers))
         problems = [it if it in without_keys else evolve(it, severity=Severity.WARNING) for it in errors]
+    problems += find_certificate_problems(resolved)
+    if not judged.errors:  # else the users of a section may be left out
+        problems += find_unused(loaded.file, resolved)
     return Survey(
         file=loaded.origin,
         form=loaded.file.form,
@@ -159,7 +164,8 @@ class ChangeJudge:
             had = () if before is None else errors_of(self._problems_here(judge(known, before, self.registry).resolved))
             for problem in had:
                 errors.pop(problem.message, None)
-        warnings = (it for it in (*judged.problems, *here) if it.severity is Severity.WARNING)
+        reviewed = (*find_certificate_problems(judged.resolved), *find_unused(desired, judged.resolved))
+        warnings = (it for it in (*judged.problems, *here, *reviewed) if it.severity is Severity.WARNING)
         return tuple(errors.values() or warnings)
 
     def _problems_here(self, resolved: Resolved) -> Sequence[Problem]:

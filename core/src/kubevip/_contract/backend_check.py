@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Literal
 
 from attrs import field, frozen
 
+from kubevip._contract.roles import CaFile, Secret
 from kubevip._contract.scalars import Duration
 
 if TYPE_CHECKING:
@@ -31,9 +31,9 @@ _TYPES = {
 class CheckStep:
     """A further step of a check's dialogue: it sends, then it expects. The keys are those of `BackendCheck`."""
 
-    send: str | None = field(default=None, repr=False)  # it may hold a password
+    send: Secret | None = field(default=None, repr=False)  # it may hold a password
     """Text to send. A step that sends nothing tests the same answer as the step before it."""
-    send_hex: str | None = field(default=None, repr=False)
+    send_hex: Secret | None = field(default=None, repr=False)
     """Bytes to send instead of text."""
     expect: str | None = None
     """Text that a good answer contains."""
@@ -78,9 +78,9 @@ class BackendCheck:
     """The method of that request."""
     status: int | str | None = None
     """The status that a good answer has, or a range like "200-404"; None: any of 200 to 399."""
-    send: str | None = field(default=None, repr=False)  # it may hold a password
+    send: Secret | None = field(default=None, repr=False)  # it may hold a password
     """Text to send. With `http` and `https` it is the whole request, in which `${backend}` stands for HOST:PORT."""
-    send_hex: str | None = field(default=None, repr=False)
+    send_hex: Secret | None = field(default=None, repr=False)
     """Bytes to send instead of text, as pairs of hexadecimal digits; blanks between pairs are ignored."""
     expect: str | None = None
     """Text that the first 64 KiB of a good answer contain; with `http` and `https`, of its body."""
@@ -92,7 +92,7 @@ class BackendCheck:
     """Further steps of `tcp` and `tls`. Each begins when the step before it has got its expected answer."""
     close_connections: bool = False
     """Whether the connections of a backend are reset when it goes down, so that their clients connect again."""
-    ca_file: FilePath | None = None
+    ca_file: CaFile | None = None
     """Authorities (PEM) that must have signed the certificate, with `tls` and `https`; None: any will do."""
     interval: Duration = field(default=Duration(2.0))
     """The time from one probe to the next, in seconds."""

@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from kubevip._contract.backend_check import BackendCheck
 from kubevip._contract.places import Places, Problem
+from kubevip._contract.roles import NodeName
 from kubevip._contract.scalars import IPAddress
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
@@ -71,7 +72,7 @@ class Member:
 class Placement:
     """A group's preferred nodes, in order, and the seconds until the group returns to them (None: never)."""
 
-    prefer: tuple[str, ...] = ()
+    prefer: tuple[NodeName, ...] = ()
     fail_back_seconds: float | None = None
     weight: int = 1
 
@@ -83,6 +84,7 @@ class NodeCheck:
     The check runs every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the
     node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself. A check with a
     `weight` makes no node unfit; it is added to the priority while the check passes, or if negative while it fails.
+    `expect_healthy` is the number of nodes that pass when all is well, such as 1 for a database's primary; None: all.
     """
 
     check: str
@@ -91,6 +93,7 @@ class NodeCheck:
     rise: int = 2
     fall: int = 3
     weight: int = 0
+    expect_healthy: int | None = None
 
 
 @frozen(kw_only=True)

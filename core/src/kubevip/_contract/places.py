@@ -7,6 +7,8 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
+from kubevip.status._words import redact
+
 #: The path to an inner value: keys in the user's own spelling and list indices.
 Path = tuple[str | int, ...]
 
@@ -46,7 +48,7 @@ class Problem:
     """One mistake with its place and remedy: "config.yaml:23: loadBalancers[0].port: expected ..."."""
 
     place: Place
-    message: str
+    message: str = field(converter=redact)
     severity: Severity = Severity.ERROR
     reason: str = field(default="", eq=False)
     """Why an item is left out, without the item's name; "" for any other problem."""

@@ -82,6 +82,8 @@ class GroupStatus:
     fitness: int = 100
     problem: str = ""
     has_many_holders: bool = False
+    needs_spare: bool = True
+    """False if only one node is expected to pass the group's checks."""
 
 
 def _by_name(vips: Iterable[VipStatus] | PersistentMap[str, VipStatus]) -> PersistentMap[str, VipStatus]:

@@ -19,6 +19,7 @@ import sys
 import threading  # noqa: TID251 -- it is there before the event loop and after it
 from typing import TYPE_CHECKING
 
+from kubevip.status import redact
 from kubevip_keeper._output.log import PRIORITIES, STDERR, is_journal, time_stamp
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ class TextFormatter(logging.Formatter):
         if self._has_priorities:
             priority = f"<{PRIORITIES.get(record.levelname.lower(), 6)}>"
             lines = [priority + line for line in lines]
-        return "\n".join(lines)
+        return redact("\n".join(lines))
 
 
 class JsonFormatter(logging.Formatter):
@@ -183,10 +184,10 @@ class JsonFormatter(logging.Formatter):
             "time": _stamp(record),
             "level": record.levelname,
             "part": _part(record),
-            "message": record.getMessage(),
+            "message": redact(record.getMessage()),
         }
         if record.exc_info:
-            line["exception"] = self.formatException(record.exc_info)
+            line["exception"] = redact(self.formatException(record.exc_info))
         return json.dumps(line)
 
 

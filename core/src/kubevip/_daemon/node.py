@@ -31,6 +31,7 @@ from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
+from kubevip._daemon.events.certificates import CertificateWatch
 from kubevip._daemon.events.commands import CommandLog
 from kubevip._daemon.events.members import watch_members
 from kubevip._daemon.events.pauses import watch_pauses
@@ -167,6 +168,7 @@ class _Node:
             backends_file=options.state_dir / "given-backends.json",
             notify=self._observers.notify,
         )
+        self._certificates = CertificateWatch(self._sources.wanted)
         self._real_time = RealTime()
         self._backend_drain = BackendDrain(options.state_dir)
         host = Host(
@@ -216,6 +218,7 @@ class _Node:
             tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
+            tg.start_soon(self._watch_certificates)
             tg.start_soon(watch_pauses, self._observers)
             tg.start_soon(watch_members, self._reconciler, self._observers)
             tg.start_soon(self._count_unread_sources)
@@ -239,6 +242,11 @@ class _Node:
     async def _merge(self) -> None:
         """Merge the sources' snapshots; after a failure, keep the last good result and retry at the next snapshot."""
         await supervise("merging of configurations", self._sources.run, failed=lambda error: None, rng=self._rng)
+
+    async def _watch_certificates(self) -> None:
+        """Examine the certificates after the start; a failure of a plugin's code there does not end the node."""
+        await self._started.wait()
+        await supervise("check of certificates", self._certificates.run, failed=lambda error: None, rng=self._rng)
 
     async def _count_unread_sources(self) -> None:
         """Make this node the last choice while a source has not published: it may lack any listener."""
@@ -322,6 +330,7 @@ class _Node:
             refused=self._sources.refused,
             text_digest=self._sources.file.text_digest,
             drained=self._backend_drain.drained.names,
+            certificates=self._certificates.rows,
         )
 
     def _step_back(self) -> None:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kubevip import status as rows
 from kubevip._contract.toolbox.latencies import histogram_status
@@ -15,7 +15,7 @@ from kubevip.status import ElectionRow, ServiceDetail, problems_of, read_row, ro
 from kubevip.status._json import with_voters
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
     from kubevip._config.sources import Refusal
     from kubevip._contract.health import BackendHealth, RequestCounts
@@ -32,6 +32,7 @@ def status_of(
     refused: Refusal | None = None,
     text_digest: str = "",
     drained: Collection[str] = (),
+    certificates: Sequence[rows.CertificateRow] = (),
     now: float | None = None,
     up_seconds: float | None = None,
 ) -> dict[str, object]:
@@ -45,6 +46,7 @@ def status_of(
     :param now: the current time; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
+    services = {key: {name: _redact_all(value) for name, value in it.items()} for key, it in services.items()}
     details = {key: read_row(ServiceDetail, it) for key, it in services.items()}
     announcers = [it for (kind, _), it in details.items() if kind == "announcer"]
     unheard = {address for it in announcers for address in it.unheard}
@@ -86,12 +88,23 @@ def status_of(
         vips=tuple(_vip(it, unheard) for it in snapshot.vips),
         listeners=tuple(map(_listener, snapshot.listeners)),
         drained_backends=tuple(sorted(drained)),
+        certificates=tuple(certificates),
         services=tuple(_service(it, services) for it in snapshot.services),
         agents=tuple(_service(it, services) for it in snapshot.agents),
         problems=snapshot.problems,
     )
     status = status._replace(problem_details=tuple(problems_of(status)))
     return row_to_json(status) | {"elections": elections, "peers": peers}
+
+
+def _redact_all(value: Any) -> Any:  # Any: JSON-compatible values
+    """Return a plugin's status without the passwords that its libraries' errors may have."""
+    kind: type[Any] = value.__class__
+    if kind is dict:
+        return {key: _redact_all(inner) for key, inner in value.items()}
+    if kind in (list, tuple):
+        return kind(map(_redact_all, value))
+    return rows.redact(value) if kind is str else value
 
 
 def _election(service: rows.ServiceRow, snapshot: Snapshot) -> dict[str, object]:
@@ -110,6 +123,8 @@ def _leader(group: GroupStatus, node: str) -> str | None:
 
 
 def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None, *, is_witness: bool) -> rows.GroupRow:
+    if not (group.is_leading and group.needs_spare):
+        without_spare = None
     return rows.GroupRow(
         name=group.name,
         election=group.election,
@@ -120,7 +135,7 @@ def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None,
         fitness=group.fitness,
         problem="" if is_witness else group.problem,  # a witness need not pass the group's checks
         has_many_holders=group.has_many_holders,
-        has_spare=group.name not in without_spare if group.is_leading and without_spare is not None else None,
+        has_spare=None if without_spare is None else group.name not in without_spare,
         is_witness=is_witness,
     )
 

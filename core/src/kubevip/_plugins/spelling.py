@@ -8,11 +8,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+MAX_LENGTH_DIFFERENCE = 3
+
 
 def nearest(word: str, known: Iterable[str]) -> str:
     """Return the name in `known` that looks most like `word`, ignoring case; "" when none does."""
+    word = word.lower()
     by_lower = {candidate.lower(): candidate for candidate in known}
-    near = difflib.get_close_matches(word.lower(), by_lower, 1)
+    # A much longer or shorter word that only shares some letters is another word: "priority" and "port".
+    alike = [it for it in by_lower if abs(len(it) - len(word)) <= MAX_LENGTH_DIFFERENCE or it in word or word in it]
+    near = difflib.get_close_matches(word, alike, 1)
     return by_lower[near[0]] if near else ""
 
 

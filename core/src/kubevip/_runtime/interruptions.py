@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import fields
 
 from kubevip._config.resolved import ResolvedInstance
-from kubevip._config.structuring.conversion import key_of
+from kubevip._config.structuring.scalars import key_of
 from kubevip._contract.desired import Group, Kind, LoadBalancer, VirtualIP
 
 if TYPE_CHECKING:

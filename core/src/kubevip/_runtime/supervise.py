@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 from anyio import current_time, sleep, sleep_forever
 
 from kubevip.errors import Awaited, KubevipError, Permanent
+from kubevip.status import redact
 from kubevip_keeper._backoff import Backoff
 
 if TYPE_CHECKING:
@@ -30,9 +31,8 @@ def causes(error: BaseException) -> list[BaseException]:
 
 def describe_error(error: BaseException) -> str:
     """Write an error as one line for people: the message of our own errors, type and message of others."""
-    return "; ".join(
-        str(cause) if isinstance(cause, KubevipError) else f"{type(cause).__name__}: {cause}" for cause in causes(error)
-    )
+    texts = (str(it) if isinstance(it, KubevipError) else f"{type(it).__name__}: {it}" for it in causes(error))
+    return redact("; ".join(texts))
 
 
 def is_permanent(error: BaseException) -> bool:

@@ -11,6 +11,7 @@ from kubevip.status._problems import ProblemKind, problems_of
 from kubevip.status._reading import items, number, part, rows, text
 from kubevip.status._rows import (
     BackendRow,
+    CertificateRow,
     ConfigRow,
     ElectionRow,
     GroupRow,
@@ -30,11 +31,12 @@ from kubevip.status._rows import (
     Status,
     VipRow,
 )  # fmt: skip
-from kubevip.status._words import aligned, date, list_some, printable
+from kubevip.status._words import aligned, date, list_some, printable, redact
 
 __all__ = [
-    "BackendRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "HistoryRow", "ListenerRow",
-    "MemberRow", "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow",
-    "RouteRow", "ServiceDetail", "ServiceRow", "Status", "VipRow", "aligned", "date", "items", "list_some", "number",
-    "part", "printable", "problems_of", "read_row", "read_status", "row_to_json", "rows", "text",
+    "BackendRow", "CertificateRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "HistoryRow",
+    "ListenerRow", "MemberRow", "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow",
+    "RequestsRow", "RouteRow", "ServiceDetail", "ServiceRow", "Status", "VipRow", "aligned", "date", "items",
+    "list_some", "number", "part", "printable", "problems_of", "read_row", "read_status", "redact", "row_to_json",
+    "rows", "text",
 ]  # fmt: skip

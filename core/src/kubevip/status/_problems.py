@@ -25,6 +25,7 @@ class ProblemKind(StrEnum):
 
     CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in force.
     CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.
+    CERTIFICATE = "certificate"  #: A certificate has expired, expires soon, or does not fit its use.
     UNFENCED = "unfenced"  #: The kernel does not silence an address whose lease is over.
     NO_MAJORITY = "no-majority"  #: This node hears too few members.
     ELECTION_WAITS = "election-waits"  #: An election waits for something else, such as its server.
@@ -50,7 +51,7 @@ class ProblemKind(StrEnum):
 def problems_of(status: Status | Mapping[str, object]) -> list[ProblemDetail]:
     """Return the problems for which `kubevip status --check` fails, and the reasons for being unready."""
     status = read_status(status)
-    finders = (_of_configuration, _of_elections, _of_services, _of_vips, _of_listeners, _of_groups)
+    finders = (_of_configuration, _of_elections, _of_services, _of_vips, _of_listeners, _of_groups, _of_certificates)
     return [it._replace(kind=str(it.kind), message=printable(it.message)) for find in finders for it in find(status)]
 
 
@@ -79,7 +80,10 @@ def _of_elections(status: Status) -> Iterator[ProblemDetail]:
 
 
 def _waiting(election: ElectionRow) -> ProblemDetail:
-    kind, message = ProblemKind.ELECTION_WAITS, f"waiting for {str(election.waiting).removeprefix('waiting for ')}"
+    kind = ProblemKind.ELECTION_WAITS
+    message = str(election.waiting)
+    if not message.startswith("waiting "):  # some elections name only what they wait for
+        message = f"waiting for {message}"
     if isinstance(missing := election.missing or election.waiting, MissingRow) and missing.members:
         members = ", ".join(f"{it.name} at {it.address} ({it.why or 'no answer'})" for it in missing.members)
         needed = "1 more member is" if missing.for_ == 1 else f"{missing.for_} more members are"
@@ -210,6 +214,17 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     if alone := tuple(it.name for it in status.groups if it.has_spare is False):
         message = f"no other node can take over {_name_some(alone, 'group')}; `kubevip status` on the others says why"
         yield ProblemDetail(ProblemKind.NO_SPARE, alone, message, "a failure of this node silences its addresses")
+
+
+def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
+    bad = sorted((it for it in status.certificates if it.problem), key=lambda it: it.expires_at or 0)
+    consequence = "peers refuse a certificate that is not valid"
+    remedy = "replace the file; kubevip notices that within seconds"
+    for it in bad[:MOST_OF_A_SERVICE]:
+        yield ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence, remedy)
+    if others := tuple(it.file for it in bad[MOST_OF_A_SERVICE:]):
+        message = f"{len(others):,} more certificates have problems; `kubevip check` lists them"
+        yield ProblemDetail(ProblemKind.CERTIFICATE, others, message, consequence, remedy)
 
 
 def _name_some(names: Sequence[str], noun: str) -> str:

@@ -106,9 +106,9 @@ class GroupRow(NamedTuple):
     term: int = 0
     lease_seconds_left: float | None = None
     fitness: int = 100  #: how fit this node is for the group, from 0 to 100
-    problem: str = ""  #: why the fitness is lower
+    problem: str = ""  #: why the fitness is lower, unless `expectHealthy` allows for that
     has_many_holders: bool = False  #: whether every fit node holds it; this node then knows only of itself
-    has_spare: bool | None = None  #: whether another node could take over; only a holder's election may know
+    has_spare: bool | None = None  #: whether another node could take over; null if unknown, or not expected
     is_witness: bool = False  #: whether this node only votes
 
 
@@ -212,6 +212,15 @@ class PeerRow(NamedTuple):
     bfd: str | None = None  #: "up" or "down"; null without BFD
 
 
+class CertificateRow(NamedTuple):
+    """A file with certificates that the configuration uses."""
+
+    file: str = ""
+    use: str = ""  #: "server", "client" or "ca"
+    expires_at: float | None = None  #: when the first certificate of a chain expires, or the last one of some CAs
+    problem: str = ""  #: why it is not valid, soon expires, or does not fit its use
+
+
 class ServiceDetail(NamedTuple):
     """The keys of a service's own status that kubevip reads. All are optional, and a plugin may add others."""
 
@@ -257,6 +266,7 @@ class Status(NamedTuple):
     listeners: tuple[ListenerRow, ...] = ()
     peers: tuple[PeerRow, ...] = ()
     drained_backends: tuple[str, ...] = ()  #: those that `kubevip backend` has drained
+    certificates: tuple[CertificateRow, ...] = ()
     services: tuple[ServiceRow, ...] = ()
     agents: tuple[ServiceRow, ...] = ()
     problems: tuple[str, ...] = ()  #: those of the configuration

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Sequence
 
@@ -11,9 +12,20 @@ _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 NOT_EXCLUSIVE = "not exclusive: a partition can leave two holders. The safe way is raft, for a pair with a witness"
 
 
+#: The user and password of a URL, also if the password has a "/" or "@"; and of a quoted URL that lacks its scheme.
+_CREDENTIALS = re.compile(
+    r"""(?<=://)[^\s/@:]{0,256}(?::\S{0,1024})?@|(?<=["'])[^\s/@:"']{1,256}:(?!//)\S{0,1024}@""",
+)
+
+
+def redact(text: str) -> str:
+    """Return a text without the users and passwords of its URLs. Libraries repeat those in their errors."""
+    return _CREDENTIALS.sub("***@", text) if "@" in text else text
+
+
 def printable(value: object) -> str:
-    """Return a value as one line; text from a peer or a backend must not steer the terminal."""
-    line = str(value)
+    """Return a value as one line, redacted; text from a peer or a backend must not steer the terminal."""
+    line = redact(str(value))
     return line if line.isprintable() else "".join(char if char.isprintable() else "?" for char in line)
 
 

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import CaFile, ClientCertificateFile, Duration, ServerCertificateFile
 from kubevip_dataplane.pem import FOLDER
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ class RelayOptions:
 class Certificate:
     """A certificate and its key, as PEM files. New ones are used within seconds of their files' change."""
 
-    cert_file: Path
+    cert_file: ServerCertificateFile
     """The certificate, followed by its intermediate certificates."""
     key_file: Path | None = None
     """The key, not encrypted; left out: it is in `certFile`, too."""
@@ -168,7 +168,7 @@ class FrontTls:
 
     certificates: tuple[Certificate, ...]
     """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
-    client_ca_file: Path | None = None
+    client_ca_file: CaFile | None = None
     """Authorities (PEM) whose certificates clients have to show; left out: clients show none."""
     client_certificate: Literal["required", "optional"] = "required"
     """With `clientCaFile`: whether a client without a certificate is turned away."""
@@ -186,7 +186,7 @@ class WorkerTls(FrontTls):
 
     certificates: tuple[Certificate, ...] = ()
     """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
-    certificate_folder: Path | None = None
+    certificate_folder: ServerCertificateFile | None = None
     """A directory of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
     certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
     ciphers: str | None = None
@@ -212,7 +212,7 @@ class WorkerTls(FrontTls):
 class BackendTls:
     """The TLS settings for backends of `https://`."""
 
-    ca_file: Path | None = None
+    ca_file: CaFile | None = None
     """Authorities (PEM) that may have signed a backend's certificate; left out: the authorities that this machine
     trusts."""
     verify: bool = True
@@ -220,7 +220,7 @@ class BackendTls:
     and change the traffic."""
     server_name: str | None = None
     """The name that the certificates of all backends bear; left out: each bears the host of its URL."""
-    cert_file: Path | None = None
+    cert_file: ClientCertificateFile | None = None
     """The certificate (PEM) that backends are shown, if they ask for one."""
     key_file: Path | None = None
     """The certificate's key; left out: it is in `certFile`, too."""

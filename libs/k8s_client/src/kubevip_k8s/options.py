@@ -12,6 +12,7 @@ from attrs import field, frozen
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from kubevip import CertificateSource
     from kubevip_k8s._access import Access
 
 #: RFC 1123, as the API server checks names: of a namespace a label, of other objects a subdomain.
@@ -110,6 +111,12 @@ class ApiOptions:
             server=self.server,
             tls_server_name=self.tls_server_name,
         )
+
+    def find_certificates(self) -> list[CertificateSource]:
+        """Return the certificates of the kubeconfig or of the service account. Blocks."""
+        from kubevip_k8s._login.certificates import find_certificates
+
+        return find_certificates(self.access)
 
     @property
     def access_keys(self) -> dict[str, object]:

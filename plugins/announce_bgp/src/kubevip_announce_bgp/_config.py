@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from attrs import field, frozen
 
-from kubevip import Duration, IPAddress, Port
+from kubevip import Duration, IPAddress, NodeName, Port, Secret
 
 #: RFC 2385 as Linux has it (TCP_MD5SIG_MAXKEYLEN).
 LONGEST_PASSWORD = 80
@@ -125,7 +125,7 @@ class PeerConfig:
     """The router's AS. internal: that of this node. external: whichever it names."""
     port: Port = field(default=Port(179))
     """The router's TCP port; with `passive`, this node's."""
-    nodes: tuple[str, ...] = ()
+    nodes: tuple[NodeName, ...] = ()
     """The nodes that peer with the router; default: all."""
     node_selector: Mapping[str, str] = field(factory=dict[str, str])
     """Only nodes with all these `labels` peer with the router."""
@@ -140,7 +140,7 @@ class PeerConfig:
     next_hops: tuple[IPAddress, ...] = ()
     """The next hop of routes, one for each family. Default: the source, and for the other family an address of the
     source's device. IPv4 routes get the IPv6 next hop where that device has no IPv4 address (RFC 8950)."""
-    password: str = field(default="", repr=False)
+    password: Secret = field(default="", repr=False)
     """The password of TCP MD5 (RFC 2385), at most 80 bytes."""
     password_file: Path | None = None
     """A file with that password. A change takes effect within seconds."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from kubevip import IPAddress, Port
+from kubevip import CaFile, IPAddress, Port
 
 _LOOPBACK = IPv4Address("127.0.0.1")
 
@@ -38,7 +38,7 @@ class HttpConfig:
     """The status of a good answer; None: any from 200 to 399."""
     tls: bool = False
     """Whether to use HTTPS."""
-    ca_file: Path | None = None
+    ca_file: CaFile | None = None
     """The authorities (PEM) that must have signed the certificate; None: any certificate will do."""
 
     def __attrs_post_init__(self) -> None:

@@ -99,7 +99,7 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
         Finding(
             fact=it.message,
             consequence=it.consequence or "`kubevip status --check` fails",
-            remedy=it.remedy or "mend the other findings first; then read: journalctl -u kubevip",
+            remedy=it.remedy or "read the log: journalctl -u kubevip",
         )
         for it in problems_of(read)
     ]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip import IPAddress, Port
+from kubevip import CaFile, CertificateSource, ClientCertificateFile, IPAddress, Port
 
 
 @frozen(kw_only=True)
@@ -22,13 +22,13 @@ class ApiServerConfig:
     """The path to ask. `/readyz` fails while etcd does not answer and from the moment of a graceful stop on."""
     server_name: str = "kubernetes"
     """The name that the server's certificate has to bear; every installer's certificate has this default."""
-    ca_file: Path | None = None
+    ca_file: CaFile | None = None
     """The CA of the server's certificate.
 
     Default: that of kubeadm, k3s, rke2 or k0s, or else that of the Pod's service account,
     with its token. A file that is not there yet is awaited, one that was renewed is read again; the node is unfit
     meanwhile."""
-    cert_file: Path | None = None
+    cert_file: ClientCertificateFile | None = None
     """A client certificate, where anonymous requests are refused. Default: none for kubeadm; for k3s, rke2 and k0s that
     of the administrator, or else that of `kubevip client-certificate`."""
     key_file: Path | None = None
@@ -47,3 +47,9 @@ class ApiServerConfig:
             raise ValueError("certFile and keyFile: set both or none")
         if self.cert_file is not None and self.ca_file is None:
             raise ValueError("caFile: set it, too, beside certFile")
+
+    def find_certificates(self) -> list[CertificateSource]:
+        """Return the installer's certificates that the check uses if no key names a file."""
+        from kubevip_control_plane._check.credentials import find_default_certificates
+
+        return find_default_certificates(self)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import CaFile, ClientCertificateFile, Duration
 from kubevip_election_etcd._client.endpoint import Endpoint, parse_endpoint
 from kubevip_election_etcd._election.keys import Keys
 from kubevip_election_etcd._election.timing import Timing
@@ -40,9 +40,9 @@ class EtcdConfig:
     endpoints: tuple[str, ...] | str = field(validator=_check_endpoints)
     """URLs of the members of the cluster, https://192.168.0.81:2379; one may stand without a list. The first that works
     is used, so put the nearest one first. Never the virtual IP that this election is about."""
-    ca_file: Path | None = None
+    ca_file: CaFile | None = None
     """The authority that signed the certificates of the endpoints; default: those of the machine."""
-    cert_file: Path | None = None
+    cert_file: ClientCertificateFile | None = None
     """This node's certificate, where etcd asks clients for one."""
     key_file: Path | None = None
     """The private key of `cert_file`."""

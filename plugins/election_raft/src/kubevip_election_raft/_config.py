@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, field, frozen
 
-from kubevip import Duration, IPAddress, Port
+from kubevip import CertificateSource, Duration, IPAddress, MemberName, Port
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def _check_most_voters(_: object, __: object, value: int) -> None:
 class MemberConfig:
     """A machine that votes."""
 
-    name: str = field(validator=_check_name)
+    name: MemberName = field(validator=_check_name)
     """The value of `host.node_name` on that machine; unique."""
     address: IPAddress
     """Where it listens for the others and where its own connections come from; an address of its own, never a VIP."""
@@ -193,6 +193,15 @@ class RaftConfig:
             )
             for member in self.members
         )
+
+    def find_certificates(self) -> list[CertificateSource]:
+        """Return the certificates that an operator has supplied. Those that a member makes itself never expire."""
+        if self.insecure or self.ca_key or self.group_file or len(self.members) == 1:
+            return []
+        return [
+            CertificateSource(file=self.pki_folder / "ca.crt", use="ca"),
+            CertificateSource(file=self.pki_folder / "tls.crt", use="server"),
+        ]
 
     @property
     def pki_folder(self) -> Path:

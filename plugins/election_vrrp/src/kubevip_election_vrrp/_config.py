@@ -9,7 +9,7 @@ from typing import Literal
 
 from attrs import field, frozen
 
-from kubevip import Duration, IPAddress
+from kubevip import Duration, GroupName, IPAddress, MemberName, Secret
 
 #: keepalived sums a pseudo-header, too; before 1.3.6 one with the multicast destination even for unicast.
 Checksum = Literal["keepalived", "keepalived-1.3", "rfc9568"]
@@ -21,7 +21,7 @@ PASSWORD_BYTES = 8  # RFC 3768 5.3.10
 class MemberConfig:
     """A machine that takes part."""
 
-    name: str
+    name: MemberName
     """Its node name: the host name, with or without the domain."""
     priority: int | None = None
     """1-255; the highest holds. None: the election's `priority`."""
@@ -45,7 +45,7 @@ class RouterConfig:
     """1-255; keepalived's `virtual_router_id`."""
     interface: str = "auto"
     """The device for adverts; `auto`: that of the first listed address."""
-    group: str = ""
+    group: GroupName = ""
     """The group that it elects for; empty: the election's only group."""
     addresses: tuple[IPAddress, ...] = ()
     """The addresses that adverts list. Empty: those of the group, and of several routers those on its device."""
@@ -87,7 +87,7 @@ class VrrpConfig:
     """2 or 3. keepalived speaks 2 over IPv4 by default. Of several routers, those of IPv6 always speak 3."""
     interval: Duration | None = None
     """Between adverts; a lost holder is replaced after three to four. None: 100 ms, or 1 s with version 2."""
-    password: str = field(default="", repr=False)
+    password: Secret = field(default="", repr=False)
     """Version 2: keepalived's `auth_pass`. Every advert shows it, so it only keeps clusters apart."""
     password_file: Path | None = None
     """A file whose first line is that password."""

@@ -33,6 +33,7 @@ logger = logging.getLogger("kubevip.vrrp")
 #: Up to this interval a busy machine would cost the lease, so the process asks for the lowest real-time priority.
 _LONGEST_URGENT_SECONDS, _FIFO_PRIORITY = 0.2, 1
 _TOO_QUICK = "a keepalived may take over before this node has withdrawn; lengthen `interval`"
+_BACKUPS_UNSEEN = "backups send nothing, so this node cannot see whether one is alive; check the status of each node"
 _HANDOVER_MARGIN_SECONDS = 2.0  # for the other services to get ready
 _PASSWORD_SECONDS = 2.0  # from one reading of `passwordFile` to the next
 
@@ -209,6 +210,7 @@ class Vrrp:
                 for group, router, port in ports
             ],
             "warnings": [_TOO_QUICK] if any(it.is_too_quick for it in self._candidates.values()) else [],
+            "notes": [_BACKUPS_UNSEEN] if self._held() else [],
             "ignored": dict(sum((port.ignored for _, _, port in ports), Counter[str]())),
             "problem_details": [problem._asdict() for problem in problems if problem.message],
         }

@@ -7,9 +7,9 @@ from typing import Literal
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import CommandLine, Duration, GroupName, Secret
 
-Words = tuple[str, ...]
+Words = CommandLine
 
 
 def _check_command(_: object, __: object, words: Words) -> None:
@@ -29,8 +29,10 @@ def _check_timeout(_: object, __: object, seconds: float) -> None:
 
 def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> None:
     for name, value in variables.items():
-        if not name.isidentifier() or "\0" in value:
-            raise ValueError(f"{name[:80]!r} cannot be a variable of the environment")
+        if not name.isidentifier():  # the name is not shown: it may be "NAME=secret"
+            raise ValueError("expected names of variables with letters, digits and _, like {PGUSER: postgres}")
+        if "\0" in value:
+            raise ValueError(f"the value of {name[:80]} contains a NUL character")
 
 
 @frozen(kw_only=True)
@@ -39,7 +41,7 @@ class CheckConfig:
 
     command: Words = field(validator=_check_command)
     """The program and its arguments."""
-    environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Further variables. A command inherits none of kubevip's own."""
     privileged: bool = False
     """Whether the command runs as root's own shell would run it: with capabilities, and outside the unit's sandbox."""
@@ -82,13 +84,13 @@ class HookConfig:
     """Call `command` as keepalived calls the `notify` of an instance, or of a sync group."""
     called_as: str = ""
     """The name that `command` then gets; empty: that of the group."""
-    groups: tuple[str, ...] = ()
+    groups: tuple[GroupName, ...] = ()
     """The groups of interest; empty: all."""
     timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
     """How long the next command waits for this one."""
     when_late: Literal["kill", "continue"] = "kill"
     """After `timeout`, kubevip kills a command, or lets it go on beside the next."""
-    environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """As in `CheckConfig`."""
     privileged: bool = False
     """As in `CheckConfig`."""
@@ -120,7 +122,7 @@ class AnnouncerConfig:
     """How long each command may take before it is killed."""
     reserve: Duration = field(default=Duration(5.0))
     """With raft, how long the next holder waits for `after` at most. It waits as long for a machine that is lost."""
-    environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """As in `CheckConfig`."""
     privileged: bool = False
     """As in `CheckConfig`."""

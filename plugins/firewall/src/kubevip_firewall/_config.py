@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from attrs import field, frozen
 
-from kubevip import IPAddress
+from kubevip import IPAddress, VirtualAddress
 
 _TRANSPORTS = {"tcp": 6, "udp": 17, "sctp": 132}
 #: IFNAMSIZ: a name and the zero behind it.
@@ -42,7 +42,7 @@ def _check_open(_: object, __: object, opened: Mapping[IPAddress, tuple[str, ...
 class EgressRule:
     """The connections that leave from one address."""
 
-    address: IPAddress
+    address: VirtualAddress
     """The source that the connections get."""
     sources: tuple[IPAddress, ...]
     """The addresses behind this node, such as those of Pods, whose connections are translated."""

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from kubevip.status import (
         BackendRow,
+        CertificateRow,
         ElectionRow,
         GroupRow,
         HistogramRow,
@@ -96,6 +97,7 @@ def state_metrics(status: Status) -> Iterator[Metric]:
     yield from _groups(node.expand(lambda it: it.groups))
     yield from _vips(node.expand(lambda it: it.vips))
     yield from _listeners(node.expand(lambda it: it.listeners))
+    yield from _certificates(node.expand(lambda it: it.certificates))
     yield from _services(node)
 
 
@@ -318,6 +320,18 @@ def _requests(kind: str, requests: _Table[RequestsRow]) -> Iterator[Metric]:
         f"kubevip_{kind}_http_request_duration_seconds",
         f"The time from the head of a request to the head of the {kind}'s response.",
         lambda it: it.latency,
+    )
+
+
+def _certificates(table: _Table[CertificateRow]) -> Iterator[Metric]:
+    table = table.label(file=lambda it: it.file, use=lambda it: it.use)
+    yield table.gauge(
+        "kubevip_certificate_expiry_timestamp_seconds", "When a certificate expires.", lambda it: it.expires_at
+    )
+    yield table.gauge(
+        "kubevip_certificate_problem",
+        "Whether a certificate has expired, expires soon, or does not fit its use.",
+        lambda it: bool(it.problem),
     )
 
 

@@ -9,7 +9,7 @@ from typing import Literal
 
 from attrs import field, frozen
 
-from kubevip import BackendCheck, Duration
+from kubevip import BackendCheck, Duration, Secret, ServedName
 from kubevip_dataplane.options import BackendTls, find_bad_timeouts
 from kubevip_dataplane.patterns import compile_pattern
 from kubevip_proxy_http._message.grammar import TOKEN
@@ -25,11 +25,11 @@ _FRAMING = ("connection", "content-length", "keep-alive", "te", "transfer-encodi
 class Headers:
     """Changes to the header fields of each request, or of each response."""
 
-    set: Mapping[str, str | int] = field(factory=dict[str, str | int])
+    set: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
     """Fields by name; each takes the place of all fields of that name."""
     remove: tuple[str, ...] = ()
     """Names of fields that are left out."""
-    add: Mapping[str, str | int] = field(factory=dict[str, str | int])
+    add: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
     """Fields by name; each comes in addition to the fields of that name."""
 
     def __attrs_post_init__(self) -> None:
@@ -175,7 +175,7 @@ class Route:
 
     name: str = ""
     """The route's name in the status and in metrics; left out: its host and path. Routes may share a name."""
-    host: str = ""
+    host: ServedName = ""
     """The host of the requests, or `*.example.org` for all hosts below it; left out: any."""
     path: str = "/"
     """The path of the requests, including all paths below it."""

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import CaFile, Duration, GroupName, Secret
 
 _EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 
@@ -30,15 +30,15 @@ def _check_url(_: object, __: object, url: str) -> None:
 class WebhookConfig:
     """Where changes of groups are posted, and which."""
 
-    url: str = field(validator=_check_url, repr=False)
+    url: Secret = field(validator=_check_url, repr=False)
     """Where to post. Its path may be a secret, so no message shows it."""
     events: tuple[_EventName, ...] = ("gained", "lost", "unfit", "fit")
     """The events that are posted."""
-    groups: tuple[str, ...] = ()
+    groups: tuple[GroupName, ...] = ()
     """The groups of interest; empty: all."""
     token_file: Path | None = None
     """A file whose first line is sent as `Authorization: Bearer ...`. It is read for each request."""
-    ca_file: Path | None = None
+    ca_file: CaFile | None = None
     """The authorities (PEM) that must have signed the server's certificate; None: the machine's own."""
     timeout: Duration = field(default=Duration(5.0))
     """How long one attempt may take."""

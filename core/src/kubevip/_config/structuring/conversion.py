@@ -14,19 +14,12 @@ import attrs
 from cattrs import BaseValidationError, Converter, cols
 from cattrs.gen import make_dict_structure_fn, override
 
-from kubevip._config.structuring import scalars
-from kubevip._config.structuring.scalars import Unexpected, phrase
+from kubevip._config.structuring import hints, scalars
+from kubevip._config.structuring.scalars import NoMapping, Unexpected, key_of, phrase
+from kubevip._contract.roles import CommandLine
 from kubevip._contract.scalars import Duration, Port
 
 _Hook = Callable[[Any, Any], Any]
-
-
-def key_of(attribute: attrs.Attribute[Any]) -> str:
-    """Return the key that a field of a configuration class has in files: camelCase, or its metadata "key"."""
-    if (key := attribute.metadata.get("key")) is not None:
-        return str(key)
-    head, *tail = attribute.name.strip("_").split("_")
-    return head + "".join(word.capitalize() for word in tail)
 
 
 def _class_hook(wanted: Any, converter: Converter) -> _Hook:
@@ -55,7 +48,7 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
 
     def hook(value: Any, due: Any) -> Any:
         if not isinstance(value, Mapping):
-            raise Unexpected("a mapping", value)
+            raise NoMapping(value)
         return inner(cast("Mapping[str, Any]", value), due)
 
     return hook
@@ -91,8 +84,26 @@ def _list_hook(wanted: Any, converter: Converter) -> _Hook:
     def hook(value: Any, due: Any) -> Any:
         if not isinstance(value, list | tuple):
             alone = cast("object", value)
-            raise Unexpected("a list", alone, f"write [{alone}]" if isinstance(alone, str | int) else "")
+            proposal = next((it for it in hints.guess_lists(alone) if _is_valid(it, due, inner)), None)
+            raise Unexpected("a list", alone, hints.propose_list(proposal))
         return inner(value, due)
+
+    return hook
+
+
+def _is_valid(value: object, due: Any, hook: _Hook) -> bool:
+    try:
+        hook(value, due)
+    except (BaseValidationError, ValueError, TypeError):
+        return False
+    return True
+
+
+def _command_hook(wanted: Any, converter: Converter) -> _Hook:
+    def hook(value: object, due: Any) -> Any:
+        if isinstance(value, str):
+            raise Unexpected("a list", value, hints.propose_list(hints.split_command(value)))
+        return converter.structure(value, tuple[str, ...])
 
     return hook
 
@@ -102,7 +113,7 @@ def _mapping_hook(wanted: Any, converter: Converter) -> _Hook:
 
     def hook(value: object, due: Any) -> Any:
         if not isinstance(value, Mapping):
-            raise Unexpected("a mapping", value)
+            raise NoMapping(value)
         return inner(value, due)  # pyright: ignore[reportUnknownArgumentType] - its types are unknown
 
     return hook
@@ -116,6 +127,7 @@ def new_converter() -> Converter:
     converter.register_structure_hook_factory(scalars.is_list)(_list_hook)
     converter.register_structure_hook_factory(cols.is_mapping)(_mapping_hook)
     converter.register_structure_hook_factory(scalars.is_union)(_union_hook)
+    converter.register_structure_hook_factory(lambda wanted: wanted == CommandLine)(_command_hook)
     converter.register_structure_hook_func(scalars.is_enum, scalars.parse_enum)
     converter.register_structure_hook_func(scalars.is_literal, scalars.parse_literal)
     converter.register_structure_hook_func(lambda wanted: wanted is object, lambda value, _: value)

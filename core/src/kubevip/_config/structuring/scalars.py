@@ -13,7 +13,7 @@ import types
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import attrs
 from cattrs import cols
@@ -52,10 +52,37 @@ _PHRASES: Mapping[object, str] = {
 
 
 class Unexpected(ValueError):
-    """A value of the wrong type; the message names the right one and the value."""
+    """A value of the wrong type; the message names the right one and the value. `without_value` is for a secret."""
 
     def __init__(self, expected: str, value: object, reason: str = "") -> None:
         super().__init__(f"expected {expected}, got {show_value(value)}" + (f" ({reason})" if reason else ""))
+        remedy = " (quote it)" if isinstance(value, int | float) and "string" in expected else ""
+        self.without_value = f"expected {expected}, got {_show_type(value)}{remedy}"
+
+
+class NoMapping(Unexpected):
+    """A value where a mapping is expected. The message hides a text: it may be a mistyped line with a password."""
+
+    def __init__(self, value: object) -> None:
+        super().__init__("a mapping", value)
+        if isinstance(value, str):
+            self.args = (self.without_value,)
+
+
+def _show_type(value: object) -> str:
+    if isinstance(value, str):
+        return "a string"
+    if isinstance(value, int | float):
+        return "true or false" if isinstance(value, bool) else "a number"
+    return show_value(value)
+
+
+def key_of(attribute: attrs.Attribute[Any]) -> str:
+    """Return the key that a field of a configuration class has in files: camelCase, or its metadata "key"."""
+    if (key := attribute.metadata.get("key")) is not None:
+        return str(key)
+    head, *tail = attribute.name.strip("_").split("_")
+    return head + "".join(word.capitalize() for word in tail)
 
 
 def show_value(value: object) -> str:
@@ -73,6 +100,8 @@ def show_value(value: object) -> str:
 
 def phrase(wanted: Any) -> str:  # Any: a type form, for which there is no type yet
     """Describe the type `wanted` for a message: "an integer 1-65535"."""
+    if get_origin(wanted) is Annotated:
+        return phrase(get_args(wanted)[0])
     if (known := _PHRASES.get(wanted)) is not None:
         return known
     if is_union(wanted):
@@ -149,12 +178,12 @@ def parse_bool(value: object) -> bool:
 
 def parse_port(value: object) -> Port:
     if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 65535:
-        raise Unexpected(_PHRASES[Port], value, _without_quotes(value))
+        raise Unexpected(_PHRASES[Port], value, _without_quotes(value, range(1, 65536)))
     return Port(value)
 
 
-def _without_quotes(value: object) -> str:
-    is_number = isinstance(value, str) and value.isascii() and value.isdigit()
+def _without_quotes(value: object, allowed: range = range(10**18)) -> str:
+    is_number = isinstance(value, str) and re.fullmatch(r"[0-9]{1,18}", value) and int(value) in allowed
     return f"write {value} without quotes" if is_number else ""
 
 

@@ -2,10 +2,12 @@
 
 Keys are camelCase, so that a problem shows the path as the user wrote it. A configuration class may use str, int,
 float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their networks, enums, Literal, tuple[X, ...],
-Mapping[str, X], other attrs classes, `X | Y`, `X | None`, and object for "anything". A key that is not the camelCase of
-its field is given as `field(metadata={"key": "virtualIPs"})`. A validator of a field sees only the value (its
-`instance` is None) and is reported at the field; relations between fields are checked in `__attrs_post_init__`, whose
-ValueError is reported at the object, or at the key that it begins with ("members: two cannot fail over").
+Mapping[str, X], other attrs classes, `X | Y`, `X | None`, the types of `_contract/roles.py`, and object for "anything".
+A key that is not the camelCase of its field is given as `field(metadata={"key": "virtualIPs"})`.
+
+A validator of a field sees only the value (its `instance` is None) and is reported at the field; relations between
+fields are checked in `__attrs_post_init__`, whose ValueError is reported at the object, or at the key that it begins
+with ("members: two cannot fail over").
 """
 
 from __future__ import annotations
@@ -15,10 +17,19 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
-from cattrs import AttributeValidationNote, BaseValidationError, ForbiddenExtraKeysError, IterableValidationNote
+from cattrs import (
+    AttributeValidationNote,
+    BaseValidationError,
+    ForbiddenExtraKeysError,
+    IterableValidationError,
+    IterableValidationNote,
+)
 
-from kubevip._config.structuring.conversion import key_of, new_converter
-from kubevip._plugins.spelling import did_you_mean, nearest
+from kubevip._config.structuring.conversion import new_converter
+from kubevip._config.structuring.hints import explain_unknown_key, guess_key
+from kubevip._config.structuring.roles import roles_in
+from kubevip._config.structuring.scalars import Unexpected, key_of
+from kubevip._contract.roles import Role
 from kubevip.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -40,7 +51,7 @@ def structure(section: Section, cls: type[T]) -> T:
     try:
         return _converter().structure(section.data, cls)
     except (BaseValidationError, ValueError) as error:  # a group holds the errors of the class's own checks
-        found = (_at_its_key(section.data, path, message) for path, message in _walk(error, ()))
+        found = (_at_its_key(section.data, path, message) for path, message in _walk(error, (), section.data, cls))
         problems = [section.places.problem(message, *path) for path, message in found]
         raise ConfigError(in_file_order(problems)) from None
 
@@ -53,54 +64,81 @@ def in_file_order(problems: Iterable[Problem]) -> list[Problem]:
     return sorted(once, key=lambda problem: (rank[problem.place.file], problem.place.line))
 
 
-def _walk(error: BaseException, path: Path) -> Iterator[tuple[Path, str]]:
-    """Yield each leaf of a group of validation errors with the path that its notes spell."""
+def _walk(error: BaseException, path: Path, data: object, form: Any) -> Iterator[tuple[Path, str]]:  # Any: a type form
+    """Yield each leaf of a group of validation errors with the path that its notes spell.
+
+    :param data: the value at `path`.
+    :param form: the type of the innermost field on `path`, which says whether the value may contain a secret.
+    """
+    has_secret = Role.SECRET in roles_in(form)
     if isinstance(error, BaseValidationError):
         mistyped = _mistyped(error)
         for inner in error.exceptions:
             if isinstance(inner, KeyError) and inner.args[0] in mistyped:
                 continue  # the key is there with a typo, which is reported
-            yield from _walk(inner, path + _step(inner, error.cl))
+            step, inner_form = _step(inner, error.cl, form)
+            value = _value_at(data, step)
+            # In a mapping of secrets, a key without a value may be "NAME=secret", or the end of `{NAME: sec,ret}`.
+            is_pasted = has_secret and value is None and isinstance(error, IterableValidationError)
+            yield from _walk(inner, path if is_pasted else path + step, value, inner_form)
     elif isinstance(error, ForbiddenExtraKeysError):
-        known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
-        for key in sorted(map(str, error.extra_fields)):
-            if (start := key.partition(":")[0]) in known:
-                yield (*path, start), f'a space is missing behind "{start}:"'
-            else:
-                yield (*path, key), f"unknown key{did_you_mean(key, known)}"
+        yield from _explain_unknown_keys(error, path, cast("Mapping[object, object]", data))
     elif isinstance(error, KeyError):  # cattrs' generated functions raise it for a missing key
         yield path[:-1], f'missing required key "{path[-1]}"' if path else f"missing {error}"
+    elif isinstance(error, Unexpected) and has_secret:
+        yield path, error.without_value
     elif isinstance(error, ValueError | TypeError) and str(error):
         yield path, str(error)
     else:
         yield path, f"{type(error).__name__}: {error}"
 
 
+def _explain_unknown_keys(
+    error: ForbiddenExtraKeysError, path: Path, given: Mapping[object, object]
+) -> Iterator[tuple[Path, str]]:
+    known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
+    has_secret = any(Role.SECRET in roles_in(field.type) for field in attrs.fields(error.cl))
+    for key in sorted(map(str, error.extra_fields)):
+        if (start := key.partition(":")[0]) in known:
+            yield (*path, start), f'a space is missing behind "{start}:"'
+        elif has_secret and given.get(key) is None:  # `{password abc}`, or the end of `{password: ab,c}`
+            yield path, 'an unknown key has no value; write "key: value", and quote a value that has a comma'
+        else:
+            yield (*path, key), explain_unknown_key(key, known, given)
+
+
 def _mistyped(error: BaseValidationError) -> set[str]:
     """Return the known keys that the unknown ones of an object were probably meant to be."""
     unknown = [inner for inner in error.exceptions if isinstance(inner, ForbiddenExtraKeysError)]
     return {
-        nearest(str(key).partition(":")[0], [key_of(field) for field in attrs.fields(inner.cl) if field.init])
+        guess_key(str(key).partition(":")[0], [key_of(field) for field in attrs.fields(inner.cl) if field.init])
         for inner in unknown
         for key in inner.extra_fields
     }
 
 
-def _at_its_key(data: object, path: Path, message: str) -> tuple[Path, str]:
-    """Place a message of the form "KEY: ..." at that key, if the section has the key."""
+def _value_at(data: object, path: Path) -> object:
     for step in path:
         if isinstance(data, Mapping):
             data = cast("Mapping[object, object]", data).get(step)
         elif isinstance(data, list | tuple) and isinstance(step, int):
             data = cast("Sequence[object]", data)[step]
+    return data
+
+
+def _at_its_key(data: object, path: Path, message: str) -> tuple[Path, str]:
+    """Place a message of the form "KEY: ..." at that key, if the section has the key."""
+    data = _value_at(data, path)
     key, colon, rest = message.partition(": ")
     return ((*path, key), rest) if colon and isinstance(data, Mapping) and key in data else (path, message)
 
 
-def _step(error: BaseException, cls: Any) -> Path:  # Any: a type form
+def _step(error: BaseException, cls: Any, form: Any) -> tuple[Path, Any]:  # Any: type forms
+    """Return the step from `cls` to the place of `error`, and the type of the innermost field there."""
     for note in getattr(error, "__notes__", ()):
         if isinstance(note, AttributeValidationNote):
-            return (key_of(getattr(attrs.fields(attrs.resolve_types(cls)), note.name)),)
+            field = getattr(attrs.fields(attrs.resolve_types(cls)), note.name)
+            return (key_of(field),), field.type
         if isinstance(note, IterableValidationNote):
-            return (note.index,)
-    return ()
+            return (note.index,), form
+    return (), form

@@ -1,1 +1,1 @@
-"""Makes the events for the history that no item of the runtime reports: members, commands and pauses."""
+"""Watches what no item of the runtime reports: members, commands, pauses of the process, and certificates."""

@@ -44,6 +44,8 @@ class Fitness:
         """The health checks that have not answered yet, and are presumed to pass."""
         self.delays = Latest(0)
         """Changes when a report has to wait: `run` has nothing to do before that."""
+        self.expected_healthy: dict[str, int] = {}
+        """For each check that only some nodes are expected to pass: how many."""
         self._facts = Facts()
         self._parts: dict[str, DelayedCondition] = {}
         self._timers: list[tuple[float, str]] = []  # a heap of the parts that wait; an entry may be obsolete
@@ -56,6 +58,11 @@ class Fitness:
     def reason(self) -> str:
         """The worst part and its fault; "" if all is well."""
         return self._facts.find_reason()
+
+    @property
+    def unexpected_reason(self) -> str:
+        """Like `reason`, without the checks that only some nodes are expected to pass."""
+        return self._facts.find_reason(self.expected_healthy)
 
     def has_all_up(self) -> bool:
         """Return whether every address of the group is up on this node."""
@@ -130,6 +137,7 @@ class Fitness:
         self._facts.set_condition(part, None, delayed.address)
         self._facts.set_address(part, None)
         self._facts.checks.pop(part, None)
+        self.expected_healthy.pop(part, None)
         self._publish()
 
     # Checks

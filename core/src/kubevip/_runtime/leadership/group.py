@@ -336,7 +336,10 @@ class GroupTask:
 
     def _status(self) -> GroupStatus:
         tenure, now = self._state.campaign.tenure.value, self._state.campaign.leadership.value
-        is_barred = self._is_barred and bool(self._state.fitness.reason)
+        fitness = self._state.fitness
+        is_held_elsewhere = isinstance(now, Following) and now.leader not in (None, self._store.node)
+        reason = fitness.unexpected_reason if is_held_elsewhere or self._group.has_many_holders else fitness.reason
+        is_barred = self._is_barred and bool(reason)
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
@@ -344,7 +347,8 @@ class GroupTask:
             leader=now.leader if isinstance(now, Following) else None,
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
-            fitness=self._state.fitness.value.value,
-            problem=self._problem or self._state.fitness.reason + _WITHDRAWN * is_barred,
+            fitness=fitness.value.value,
+            problem=self._problem or reason + _WITHDRAWN * is_barred,
+            needs_spare=1 not in fitness.expected_healthy.values(),
             has_many_holders=self._group.has_many_holders,
         )

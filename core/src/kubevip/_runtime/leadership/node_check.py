@@ -62,6 +62,9 @@ class NodeCheckTask:
         self._tally = Tally(rise=check.rise, fall=check.fall)
         self._store, self._observers, self._rng = context.store, context.observers, context.rng
         self._failure: str | None = None
+        fitness.expected_healthy.pop(self._part, None)
+        if check.expect_healthy is not None:
+            fitness.expected_healthy[self._part] = check.expect_healthy
         if check.weight:  # an edit may have given it that
             fitness.report_check(self._part, None, is_doubted=False)
             fitness.report_weight(self._part, max(check.weight, 0))
@@ -111,6 +114,7 @@ class NodeCheckTask:
             logger.info("fit group=%s", self._group)
             self._observers.notify("fit", f"passes the health check of {self._group}", group=self._group)
         else:
-            logger.warning("unfit group=%s reason=%r", self._group, result.reason)
+            level = logging.WARNING if self._check.expect_healthy is None else logging.INFO
+            logger.log(level, "unfit group=%s reason=%r", self._group, result.reason)
             self._observers.notify("unfit", result.reason, group=self._group)
         self._store.touch()

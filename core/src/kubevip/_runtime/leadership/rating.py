@@ -201,10 +201,12 @@ class Facts:
         """Return the fitness."""
         return rate(self._losses, self.checks.values(), self.role)
 
-    def find_reason(self) -> str:
-        """Name the worst part and its fault; of equally bad parts, the first by name."""
+    def find_reason(self, ignored: Collection[str] = ()) -> str:
+        """Name the worst part that is not `ignored`, and its fault; of equally bad parts, the first by name."""
         ranked: list[tuple[int, bool, float, str, str]] = []
         for part, condition in self._unwell.items():
+            if part in ignored:
+                continue
             level = _level_of(condition, self._subjects[part].moves_group if part in self._subjects else None)
             ranked.append((level, condition.level > Level.FAILED, condition.served, part, condition.reason))
         if not ranked:

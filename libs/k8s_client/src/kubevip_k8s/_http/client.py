@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from anyio import CancelScope, create_task_group, fail_after
 from anyio.lowlevel import checkpoint
 
+from kubevip.status import redact
 from kubevip_k8s._api import JSON, NO_QUERY, JsonObject
 from kubevip_k8s._errors import BadAnswer, TimedOut, TooLarge, Unauthorized, Unreachable, error_of_status
 from kubevip_k8s._http.listing import Listing
@@ -217,7 +218,10 @@ def _translated(what: str, credentials: Credentials | None = None) -> Generator[
             raise Unreachable(f"{what}: {error}") from error
         raise Unreachable(f"{what}: {describe_distrust(cause, credentials)}") from error
     except (aiohttp.ClientError, OSError) as error:
-        raise Unreachable(f"{what}: {str(error) or type(error).__name__}") from error
+        text = str(error) or type(error).__name__
+        if credentials is not None and credentials.proxy and "@" in credentials.proxy:
+            text = text.replace(credentials.proxy, f"***@{credentials.proxy.rpartition('@')[2]}")
+        raise Unreachable(f"{what}: {redact(text)}") from error
 
 
 async def _read_whole(what: str, response: aiohttp.ClientResponse, most_bytes: int) -> bytes:

@@ -40,7 +40,7 @@ async def read_credentials(access: Access, refused: str | None = None) -> tuple[
     :param refused: the authorization that a server refused just now: its token is renewed even before its end.
     :raises NoAccess: a file is missing or broken, or the command that gives a token failed; says which.
     """
-    files = _kubeconfigs(access)
+    files = find_kubeconfigs(access)
     try:
         if not files:
             credentials = await to_thread.run_sync(_of_service_account, access, limiter=disk)
@@ -55,7 +55,7 @@ async def read_credentials(access: Access, refused: str | None = None) -> tuple[
         raise NoAccess(f"{shown}: {_describe(error, access, files)}") from error
 
 
-def _kubeconfigs(access: Access) -> tuple[Path, ...]:
+def find_kubeconfigs(access: Access) -> tuple[Path, ...]:
     """Return the files to read together, none for the service account."""
     if access.kubeconfig is not None:
         return (access.kubeconfig,)

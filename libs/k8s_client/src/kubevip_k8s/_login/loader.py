@@ -105,7 +105,7 @@ def read_login(files: list[str], context: str | None, renewed: Values, is_due: b
     if not cluster.get("server"):
         raise ValueError(f"{cluster.place}: server is missing")
     if (proxy := cluster.get("proxy-url")) and not proxy.lower().startswith(("http://", "https://")):
-        raise ValueError(f"{cluster.place}: proxy-url: only http:// and https:// are supported, got {proxy[:80]!r}")
+        raise ValueError(f"{cluster.place}: proxy-url: only http:// and https:// are supported")
     login = {
         "file": cluster.file,
         "server": cluster.get("server"),

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip import make_tls_context
+from kubevip import CertificateSource, make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS, Installer
 
@@ -48,6 +49,15 @@ def candidates(config: ApiServerConfig) -> tuple[TlsFiles, ...]:
         return (TlsFiles(ca=config.ca_file, cert=config.cert_file, key=config.key_file),)
     of_installers = (files for installer in INSTALLERS.values() for files in _files_of(installer))
     return (*of_installers, TlsFiles(ca=_SERVICE_ACCOUNT / "ca.crt", token=_SERVICE_ACCOUNT / "token"))
+
+
+def find_default_certificates(config: ApiServerConfig) -> list[CertificateSource]:
+    """Return the certificates of the first installer whose files exist; none if the configuration names files."""
+    files = next((it for it in candidates(config) if all(map(os.path.exists, it.paths))), None)
+    if files is None or config.ca_file is not None:
+        return []
+    client = [] if files.cert is None else [CertificateSource(file=files.cert, use="client")]
+    return [CertificateSource(file=files.ca, use="ca"), *client]
 
 
 def _files_of(installer: Installer) -> Iterator[TlsFiles]:

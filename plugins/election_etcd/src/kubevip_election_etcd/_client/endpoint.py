@@ -25,6 +25,8 @@ def parse_endpoint(text: str) -> Endpoint:
 
     :raises ValueError: the text is no such URL; the message gives an example.
     """
+    if "@" in text:
+        raise ValueError("a password has no place in a URL; use username and passwordFile")
     try:
         url = urlsplit(text)
         port = url.port
@@ -33,8 +35,6 @@ def parse_endpoint(text: str) -> Endpoint:
     has_more = url.path not in ("", "/") or url.query or url.fragment
     if url.scheme not in ("http", "https") or not url.hostname or has_more:
         raise ValueError(f'expected a URL such as https://192.168.0.81:2379, got "{text[:80]}"')
-    if url.username is not None:
-        raise ValueError("a password has no place in a URL; use username and passwordFile")
     return Endpoint(
         url=text.rstrip("/"),
         host=url.hostname,

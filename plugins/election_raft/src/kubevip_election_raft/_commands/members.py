@@ -6,10 +6,13 @@
 from __future__ import annotations
 
 import argparse
+import json
+import sys
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
 from kubevip.errors import ElectionError, NoDaemonError
+from kubevip.status import aligned
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.values.epoch import count_of, members_of, recovered
 from kubevip_election_raft._disk.storage import Storage, owner_of
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
 def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the parsers of the verbs."""
     show = verbs.add_parser("list", help="list the members of the running group")
+    show.add_argument("--json", action="store_true", help="as one JSON object")
     show.set_defaults(carry_out_verb=_list)
     add = verbs.add_parser("add", help="add a member")
     add.add_argument("name", help="its node name")
@@ -51,9 +55,13 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
 
 def _list(args: argparse.Namespace, client: Client) -> int:
     answer: Any = client.request("list", {}, ("election", args.election))  # as `RaftElection.request` makes it
+    if args.json:
+        print(json.dumps({"members": answer["members"]}, indent=2))
+        return 0
+    table = [("NAME", "ADDRESS", "STATE")]
     for row in answer["members"]:
-        witness = ", witness" if row.get("is_witness") else ""
-        print(f"{row['name']}\t{row['address']}\t{row['state']}{witness}")
+        table.append((row["name"], row["address"], row["state"] + (", witness" if row.get("is_witness") else "")))
+    print(*(aligned(table) if sys.stdout.isatty() else map("\t".join, table)), sep="\n")  # scripts split at tabs
     return 0
 
 

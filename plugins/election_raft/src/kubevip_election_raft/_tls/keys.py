@@ -42,9 +42,6 @@ _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE--
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-#: A certificate that expires sooner is warned of. Those that `kubevip raft keys` makes never do.
-SOON = timedelta(days=30)
-
 
 class KeysError(ElectionError):
     """The key files cannot be used by a member; the message names the file and the remedy."""
@@ -76,15 +73,8 @@ class Keys:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Problems that need a remedy, though the keys work for now."""
-        warnings: list[str] = []
-        if (path := self.folder / CA_KEY_FILE).exists():
-            warnings.append(f"{path}: anybody who reads it can vote as any member; keep it on no member")
-        if self.valid_until is not None and self.valid_until - datetime.now(UTC) < SOON:
-            warnings.append(
-                f"{self.folder / CERTIFICATE_FILE} expires at {self.valid_until:%Y-%m-%d %H:%M} UTC, and then no "
-                "member speaks to this one: renew it"
-            )
-        return tuple(warnings)
+        path = self.folder / CA_KEY_FILE
+        return (f"{path}: anybody who reads it can vote as any member; keep it on no member",) if path.exists() else ()
 
 
 def load_keys(folder: Path, name: str | None, *, also_trusted: str = "") -> Keys:

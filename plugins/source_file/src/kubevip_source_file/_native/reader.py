@@ -205,6 +205,7 @@ class _Reader:
             rise=check.rise,
             fall=check.fall,
             weight=check.weight,
+            expect_healthy=check.expect_healthy,
         )
 
     def _vips(self, file: NativeFile) -> Iterator[VirtualIP]:

@@ -72,8 +72,13 @@ class NativeHealthCheck:
     rise: int = 2
     fall: int = 3
     weight: int = 0
+    expect_healthy: int | None = None
 
     def __attrs_post_init__(self) -> None:
+        if self.expect_healthy is not None and self.expect_healthy < 1:
+            raise ValueError(f"expectHealthy: expected 1 or more, got {self.expect_healthy}")
+        if self.expect_healthy is not None and self.weight:
+            raise ValueError("expectHealthy: a check with a weight makes no node unfit; remove one of the two keys")
         if not -253 <= self.weight <= 253:
             raise ValueError(f"expected a weight of -253 to 253, got {self.weight}")
         if not 0.1 <= self.interval <= 3600:
@@ -86,7 +91,7 @@ class NativeHealthCheck:
 
 
 #: The keys that the sections of health checks share; the rest is the provider's.
-HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall", "weight")
+HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall", "weight", "expectHealthy")
 
 
 @frozen(kw_only=True)

@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from itertools import pairwise
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin
 
 import attrs
 
@@ -75,6 +75,8 @@ def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema
 
 def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a type form
     origin, inner = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        return _describe_type(inner[0], within)
     if origin in (Union, UnionType):
         return any_of(*(_describe_type(it, within) for it in inner))
     if origin is Literal:

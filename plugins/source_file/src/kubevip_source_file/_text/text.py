@@ -89,9 +89,15 @@ def may_have_hints(data: bytes) -> bool:
 
 
 def placeholder(text: str) -> str:
-    """Describe a placeholder that a template or a shell should have replaced; "" when the text is none."""
+    """Describe a placeholder that a template or a shell should have replaced; "" when the text is none.
+
+    The message leaves out its content, because the text may be a password that only looks like a placeholder.
+    """
     found = _PLACEHOLDER.search(text)
-    return f'"{found[0][:60]}" is a placeholder that nobody has filled in' if found is not None else ""
+    if found is None:
+        return ""
+    end = "}" if found[0].startswith("$") else found[0][-2:]
+    return f'"{found[0][:2]}...{end}" is a placeholder that nobody has filled in'
 
 
 def look_alike(text: str) -> str:

@@ -3,6 +3,7 @@
 YAML 1.2 core schema: `yes` is a string, `010` is ten, 52:54:00:12:34:56 is no number. One document that is not empty;
 keys are strings and unique; tags other than the schema's own are refused. Merge keys (`<<`) work as in YAML 1.1.
 Aliases are allowed but counted as the values that they stand for, so a document cannot unfold beyond the limit.
+No message repeats a value, because it may be a password.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ LARGEST_BYTES = 4 << 20
 MOST_VALUES = 400_000
 DEEPEST = 24
 
+_NO_TAGS = "such a tag (!) is not allowed; quote a text that begins with !"
 _TAG = "tag:yaml.org,2002:"
 _NULL = re.compile(r"~|null|Null|NULL|")
 _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
@@ -65,7 +67,7 @@ class _KeyError(Exception):
 def _strange_key(key: object) -> str:
     """Describe the mistake of a key that is no string."""
     if isinstance(key, int | float) and not isinstance(key, bool):
-        return f"{key} stands where a key is expected: is the comma before it one too many? A key is text: quote it"
+        return "a number stands where a key is expected: is the comma before it one too many? A key is text: quote it"
     return "a key is not a string; quote it"
 
 
@@ -206,7 +208,7 @@ class _Builder:
     def _alias(self, event: yaml.AliasEvent, path: Path) -> _Node:
         node = self._anchors.get(event.anchor or "")
         if node is None:
-            raise _RefusedError(f"alias *{event.anchor} stands for nothing that was complete before it")
+            raise _RefusedError("an alias (*) names no anchor before it; quote a text that begins with *")
         if len(path) + node.depth > DEEPEST:
             raise _RefusedError(f"nested deeper than {DEEPEST} levels by alias *{event.anchor}")
         return node
@@ -271,7 +273,7 @@ def _line_of(event: yaml.Event, known: int) -> int:
 
 def _check_tag(tag: str | None, own: str) -> None:
     if tag not in (None, "!", _TAG + own):
-        raise _RefusedError(f"tag {tag} is not allowed")
+        raise _RefusedError(_NO_TAGS)
 
 
 def _scalar(event: yaml.ScalarEvent) -> object:
@@ -279,10 +281,10 @@ def _scalar(event: yaml.ScalarEvent) -> object:
     if tag == _TAG + "str" or tag == "!" or (tag is None and not event.implicit[0]):
         return text
     if tag is not None and tag.removeprefix(_TAG) not in ("null", "bool", "int", "float"):
-        raise _RefusedError(f"tag {tag} is not allowed")
+        raise _RefusedError(_NO_TAGS)
     value = _resolve(text)
     if tag is not None and isinstance(value, str):
-        raise _RefusedError(f"{text[:40]!r} is no {tag.removeprefix(_TAG)}")
+        raise _RefusedError(f"the value is no {tag.removeprefix(_TAG)}")
     return value
 
 

@@ -19,6 +19,7 @@ _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"  # RFC 1123 2.1, and "_", which names of containers have
 _HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*\.?")
+_HAS_CREDENTIALS = re.compile(r"[^/]*@|[^/]*:(?!\d+/).*@")  # a password may have a "/"
 _BROADCAST = IPv4Address("255.255.255.255")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -96,6 +97,8 @@ def backend_url(text: str, port_beside: int | None = None) -> Backend:
     :raises ValueError: for anything but http(s)://HOST[:PORT][/PATH].
     """
     expected = "expected a URL like http://192.168.0.81:8080"
+    if _HAS_CREDENTIALS.match(text.split("://", 1)[-1]):  # before the parser, whose errors would repeat the password
+        raise ValueError(f"{expected}, without a user and password")
     try:
         url = urlsplit(text)
         host, port = url.hostname, url.port
@@ -103,8 +106,6 @@ def backend_url(text: str, port_beside: int | None = None) -> Backend:
         raise ValueError(f'{expected}, got "{text[:80]}" ({error})') from None
     if url.scheme not in DEFAULT_PORTS or not host or not text.isascii() or any(character <= " " for character in text):
         raise ValueError(f'{expected}, got "{text[:80]}"')
-    if "@" in url.netloc:
-        raise ValueError(f"{expected}, without a user and password")
     if url.query or url.fragment:
         raise ValueError(f'{expected}, without a query or fragment, got "{text[:80]}"')
     if port == 0:

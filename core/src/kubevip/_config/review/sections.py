@@ -1,0 +1,27 @@
+"""Lists the structured sections of a configuration, each with its place in the file."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip._config.resolved import Resolved
+    from kubevip._contract.places import Places
+
+
+def list_sections(resolved: Resolved) -> Iterator[tuple[object, Places]]:
+    """Yield the sections of the instances in use, and those of the items. Parts are left out: they have no file."""
+    for instance in resolved.instances:
+        yield instance.config, instance.places
+    for group in resolved.groups:
+        yield group.placement, group.places
+    for vip in resolved.vips:
+        for name, options in vip.options.items():
+            yield options, vip.places.below("announce", vip.announcers.index(name), name)
+    for balancer in resolved.load_balancers:
+        for name, options in balancer.options.items():
+            yield options, balancer.places.below(name)
+        if balancer.health_check is not None:
+            yield balancer.health_check, balancer.places.below("healthCheck")

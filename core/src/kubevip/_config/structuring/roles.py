@@ -1,0 +1,59 @@
+"""Finds the values of a configuration whose types have a `Role`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, cast, get_args, get_origin
+
+import attrs
+
+from kubevip._config.structuring.scalars import is_class, is_union, key_of
+from kubevip._contract.roles import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip._contract.places import Path
+
+
+class Marked(NamedTuple):
+    """A value with a role, and its path within the section."""
+
+    role: Role
+    value: Any
+    path: Path
+
+
+@cache
+def roles_in(form: Any, within: tuple[type, ...] = ()) -> frozenset[Role]:  # Any: a type form
+    """Return the roles of a type and of all types within it; `within` are the classes that contain it."""
+    if isinstance(form, Role):
+        return frozenset((form,))
+    if not is_class(form):
+        return frozenset[Role]().union(*(roles_in(it, within) for it in get_args(form)))
+    if form in within:
+        return frozenset()
+    fields = attrs.fields(attrs.resolve_types(form))
+    return frozenset[Role]().union(*(roles_in(it.type, (*within, form)) for it in fields))
+
+
+def find_marked(value: Any, form: Any = None, path: Path = ()) -> Iterator[Marked]:  # Any: a value of any type form
+    """Yield the values with a role within an instance of a configuration class, or within a value of type `form`."""
+    if is_class(cls := cast("type[Any]", type(value))):
+        for field in attrs.fields(attrs.resolve_types(cls)):
+            if roles_in(field.type):
+                yield from find_marked(getattr(value, field.name), field.type, (*path, key_of(field)))
+    elif value is None or not roles_in(form):
+        return
+    elif get_origin(form) is Annotated:
+        yield from (Marked(it, value, path) for it in form.__metadata__ if isinstance(it, Role))
+    elif is_union(form):
+        for member in get_args(form):
+            yield from find_marked(value, member, path)
+    elif isinstance(value, tuple):
+        for index, inner in enumerate(cast("tuple[object, ...]", value)):
+            yield from find_marked(inner, get_args(form)[0], (*path, index))
+    elif isinstance(value, Mapping):
+        for key, inner in cast("Mapping[object, object]", value).items():
+            yield from find_marked(inner, get_args(form)[1], (*path, str(key)))
