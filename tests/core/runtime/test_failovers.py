@@ -5,9 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from anyio import create_task_group, sleep
+from tests.core.runtime.node_rig import API
+from tests.core.testing.test_running_app import providing
 
-from kubevip import Cause
+from kubevip import Cause, Desired, Following, Group
 from kubevip._runtime.leadership.failovers import FailoverLog
+from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
 pytestmark = pytest.mark.anyio
 
@@ -87,3 +90,23 @@ async def test_holder_logs_a_failover_whose_address_never_comes(caplog):
         log.note_holder("web", "n2", SILENT)
         await sleep(5)
         assert lines(caplog) == ["WARNING failover: group web moved from n1 to n2, because n1 is silent"]
+
+
+async def test_node_that_refuses_a_withdrawing_group_is_no_holder(caplog, tmp_path):
+    caplog.set_level(logging.INFO, "kubevip.failover")
+    election = ManualElection()
+    group = Group(name="api", election="manual", withdraws_when_unfit=True)
+    async with running_app(
+        Desired(groups=(group,), vips=(API,)),
+        state_dir=tmp_path,
+        elections=[providing("manual", election)],
+        announcers=[providing(name, FakeAnnouncer(Recorder())) for name in API.announcers],
+    ):
+        await sleep(1)
+        for leader, seconds in (("n2", 10), ("n3", 0.1), (None, 6), ("n3", 0.1), (None, 6), ("n4", 10)):
+            election.candidacies["api"].report(Following(leader=leader, cause=Cause(why="n3 stopped", kind="stopped")))
+            await sleep(seconds)
+    assert [it for it in lines(caplog) if "failover" in it or "move" in it] == [
+        "INFO failover: group api moved from n2 to n4, because n2 failed its health check or stopped"
+    ]
+    assert caplog.text.count("nobody is known to hold") == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -343,6 +344,20 @@ def test_removed_member_stops_standing_when_it_is_told() -> None:
         "waiting to be added again: n3 was removed from the group, as n1 reports. Stop this daemon, or run on a "
         "member: kubevip raft add n3 --address 192.0.2.3"
     )
+
+
+@pytest.mark.parametrize(("is_added_again", "warnings"), [(True, 0), (False, 1)])
+def test_removal_causes_a_warning_only_if_it_lasts(is_added_again, warnings, caplog) -> None:
+    node = member("n3")
+    notices = Notices()
+    notices.log_new_notices(node, endpoint("n3"), 1.0)
+    node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 2.0)
+    removed = SimpleNamespace(records=born("n1", "n2"))
+    notices.log_new_notices(removed, endpoint("n3"), 2.0)
+    notices.log_new_notices(member("n3") if is_added_again else node, endpoint("n3"), 3.0)
+    assert not caplog.records
+    notices.log_new_notices(member("n3") if is_added_again else node, endpoint("n3"), 20.0)
+    assert len(caplog.records) == warnings
 
 
 def test_removed_member_warns_once(caplog: pytest.LogCaptureFixture) -> None:

@@ -158,6 +158,7 @@ class _Member:
         self._listen(tg, stack)
         tg.start_soon(self._follow_configuration, tg, stack)
         tg.start_soon(self.election.run)
+        tg.start_soon(self._notices.run, node, identity.own, self._clock.now)
         if start.discovery is not None:
             tg.start_soon(remove_lost, node, self.election, self._clock.now)
             places = start.discovery.endpoints(start.config.port)

@@ -80,8 +80,8 @@ class FailoverLog:
         self._own_faults[group] = own_fault
         self._not_up.discard(group)
 
-    def note_holder(self, group: str, holder: str, cause: Cause | None) -> None:
-        """Note the holder of `group`, when an election names it."""
+    def note_holder(self, group: str, holder: str, cause: Cause | None, *, withdraws: bool = False) -> None:
+        """Note the holder of `group`, when an election names it; `withdraws` is `Group.withdraws_when_unfit`."""
         previous = self._holders.get(group)
         self._holders[group] = holder
         own_fault = self._own_faults.pop(group, "")
@@ -93,8 +93,7 @@ class FailoverLog:
             cause = _FIRST
         if cause is not None and cause.kind == "upgraded":
             return
-        without_times = cause and Cause(why=cause.why, kind=cause.kind, may_be_fault=cause.may_be_fault)
-        failover = Failover(previous, holder, without_times, own_fault)
+        failover = Failover(previous, holder, cause and _restate(cause, previous, withdraws=withdraws), own_fault)
         if failover in self._batches and group in self._batches[failover].groups:  # the group goes back and forth
             self._write()
         now = time.time()  # noqa: TID251 -- shown to people, decides nothing
@@ -152,6 +151,15 @@ class FailoverLog:
         self._batches.clear()
         self._taken.clear()
         self._not_up.clear()
+
+
+def _restate(cause: Cause, previous: str | None, *, withdraws: bool) -> Cause:
+    """Return a cause without its times, and corrected by what the election cannot know."""
+    if previous is not None and withdraws and cause.kind in ("stopped", "first"):  # a failed check ends the candidacy
+        return Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
+    if previous is not None and cause.kind == "first":
+        return Cause(why="the group had lost its holder", kind="first", may_be_fault=True)
+    return Cause(why=cause.why, kind=cause.kind, may_be_fault=cause.may_be_fault)
 
 
 def describe(failover: Failover, groups: Sequence[str], outage_ms: Sequence[float]) -> str:

@@ -49,6 +49,9 @@ BARRED_SECONDS = 5.0
 #: A group with many holders waits so long for the first answers of its checks. An upgrade keeps its routes for longer.
 FIRST_ANSWER_SECONDS = 4.0
 
+#: With `whenUnfit: withdraw` an elected node may refuse the group. It counts as the holder after so long.
+CONFIRM_SECONDS = 2.0
+
 _WITHDRAWN = "; so this node holds none of the group (whenUnfit: withdraw)"
 
 
@@ -132,6 +135,8 @@ class GroupTask:
                 stop_following = fitness.delays.follow(count_delayed)
                 count_delayed(fitness.delays.value)
                 stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
+                if self._group.withdraws_when_unfit and not self._group.has_many_holders:
+                    tg.start_soon(self._confirm_holders)
                 stop_reporting_fitness = fitness.value.follow(self._report_fitness)
                 stop_reporting_weights = fitness.weights.follow(lambda _: self._report_fitness(fitness.value.value))
                 try:
@@ -310,13 +315,27 @@ class GroupTask:
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
         """Pass the holder to the logs of failovers and of groups without a holder."""
         holder = self._store.node if isinstance(now, Leading) else now.leader
+        if isinstance(now, Following) and self._group.withdraws_when_unfit:
+            holder = None  # see `_confirm_holders`
         if isinstance(before, Leading) and not self._state.fitness.is_drained.value:
             self._failovers.note_loss(self._group.name, self._state.fitness.reason)
         if holder is not None:
-            self._failovers.note_holder(self._group.name, holder, now.cause)
+            self._failovers.note_holder(self._group.name, holder, now.cause, withdraws=self._group.withdraws_when_unfit)
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
         self._unheld_groups.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
+
+    async def _confirm_holders(self) -> None:
+        """Pass another node to the logs as the holder when it has kept the group for a while, until cancelled."""
+        leadership = self._state.campaign.leadership
+        while True:
+            now = leadership.value
+            with move_on_after(CONFIRM_SECONDS) as waiting:
+                await leadership.wait_for_change(now)
+            if waiting.cancelled_caught and isinstance(now, Following) and now.leader is not None:
+                self._failovers.note_holder(self._group.name, now.leader, now.cause, withdraws=True)
+                self._unheld_groups.follow(self._group.name, now.leader, self._why_nobody_leads)
+            await leadership.wait_for_change(now)
 
     def _why_nobody_leads(self) -> str:
         election = self._election.content.value

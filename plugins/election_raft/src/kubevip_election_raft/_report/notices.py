@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
+
+from anyio import sleep
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership, ReceivedIntroduction
@@ -12,6 +15,9 @@ from kubevip_election_raft._report.remedies import describe_lease_failures, desc
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
+
+#: `kubevip raft replace` removes a member and adds it again. So a removal causes advice only after so long.
+REPLACE_SECONDS = 5.0
 
 
 class Notices:
@@ -26,9 +32,22 @@ class Notices:
         self._logged: frozenset[str] = frozenset()
         self._looked_at: tuple[object, ...] = ()
         self._is_overloaded = False
+        self._member_count = 0
+        self._quiet_until = -math.inf
+
+    async def run(self, node: Node, own: Endpoint, clock: Callable[[], float]) -> None:
+        """Log the notices that had to wait after a removal, until cancelled."""
+        while True:
+            await sleep(1)
+            self.log_new_notices(node, own, clock())
 
     def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
         """Log the notices that were not there before. Cheap while no introduction comes."""
+        if len(node.records) < self._member_count and not self._finds_itself:
+            self._quiet_until = now + REPLACE_SECONDS
+        self._member_count = len(node.records)
+        if now < self._quiet_until:
+            return
         sources = (
             node.roster.introductions.count,
             id(node.records),

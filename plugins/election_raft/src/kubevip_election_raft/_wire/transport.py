@@ -372,7 +372,8 @@ class Transport:
             welcome = self._greeting.answer_hello(frames[0], self.links, source, connection.peer_names)
         connection.write(self._identity.encode(welcome))
         if welcome.refusal:
-            if self._admits_members and welcome.introduction is not None:  # it only waits to be admitted
+            is_applicant = self._admits_members or frames[0].sender.name not in self.links
+            if is_applicant and welcome.introduction is not None:  # the leader admits it, or a notice names it
                 logger.debug("%s asks to be a member", frames[0].sender.name)
             else:
                 self._admission.refuse(source, f"{welcome.refusal} (it says it is {frames[0].sender.name})")
