@@ -21,7 +21,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import attrs
 
 from kubevip import BackendCheck, Duration, Kind
-from kubevip._config.structuring.conversion import key_of
+from kubevip._config.structuring.scalars import key_of
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.status import ProblemKind, ServiceDetail, Status

@@ -32,7 +32,7 @@ from tests.waiting import wait_until
 from kubevip import BackendCheck, Kind
 from kubevip._config.judgement import errors_of
 from kubevip._config.options import Options
-from kubevip._config.structuring.conversion import key_of
+from kubevip._config.structuring.scalars import key_of
 from kubevip._config.survey import ChangeJudge
 from kubevip._plugins.plugin import installed
 from kubevip._plugins.registry import PluginRegistry

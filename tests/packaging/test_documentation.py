@@ -16,7 +16,7 @@ import attrs
 import pytest
 
 from kubevip import Desired, Provider, hookspecs
-from kubevip._config.structuring.conversion import key_of
+from kubevip._config.structuring.scalars import key_of
 from kubevip.testing import FakeAnnouncer, FakeProxy, Recorder, running_app
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_source_file._native import shape as native

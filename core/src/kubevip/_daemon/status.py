@@ -102,8 +102,8 @@ def _redact_all(value: Any) -> Any:  # Any: JSON-compatible values
     kind: type[Any] = value.__class__
     if kind is dict:
         return {key: _redact_all(inner) for key, inner in value.items()}
-    if kind in (list, tuple):
-        return kind(map(_redact_all, value))
+    if kind is list or kind is tuple:
+        return [_redact_all(inner) for inner in value]
     return rows.redact(value) if kind is str else value
 
 

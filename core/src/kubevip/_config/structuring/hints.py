@@ -66,7 +66,7 @@ _ADVICE = {
 _TO_OPTIONS = "; options of the proxy belong in a section named like it, such as `http: {tls: ...}` or `tcp: {...}`"
 
 #: The same for the type of a load balancer.
-TYPE_ADVICE = dict.fromkeys(
+TYPE_ADVICE: Mapping[str, str] = dict.fromkeys(
     ("https", "ssl", "tls"),
     "; to terminate TLS, write `type: http` and `http: {tls: {certificates: [{certFile: FILE}]}}`; "
     "to pass it through, write `type: tcp`",

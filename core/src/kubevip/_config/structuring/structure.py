@@ -118,12 +118,14 @@ def _mistyped(error: BaseValidationError) -> set[str]:
 
 
 def _value_at(data: object, path: Path) -> object:
-    for step in path:
-        if isinstance(data, Mapping):
-            data = cast("Mapping[object, object]", data).get(step)
-        elif isinstance(data, list | tuple) and isinstance(step, int):
-            data = cast("Sequence[object]", data)[step]
-    return data
+    if not path:
+        return data
+    step = path[0]
+    if isinstance(data, Mapping):
+        return _value_at(cast("Mapping[object, object]", data).get(step), path[1:])
+    if isinstance(data, list | tuple) and isinstance(step, int):
+        return _value_at(cast("Sequence[object]", data)[step], path[1:])
+    return None
 
 
 def _at_its_key(data: object, path: Path, message: str) -> tuple[Path, str]:
