@@ -139,6 +139,7 @@ core:
     healthCheck.timeout: 15s
     healthCheck.rise: 1
     healthCheck.fall: 2
+    healthCheck.expectHealthy: 1
     whenUnfit: withdraw
     prefer: [n1]
     failBack: 1m

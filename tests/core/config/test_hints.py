@@ -80,7 +80,7 @@ def test_proposed_command_does_what_the_line_does(line, words, tmp_path):
         ("type: tcp, port: 80, bindTo: [web], tcp: {maxConnections: 9}", "type: https, port: 80, bindTo: all", "tls:"),
         ("tcp: {maxConnections: 9}", "tls: {}", "such as `http: {tls: ...}`"),
         ("port: 80, bindTo", 'port: "70000", bindTo', 'got "70000"\n'),
-        ("port: 80, bindTo", "port: 80, ports: 81, bindTo", "unknown key (known"),
+        ("port: 80, bindTo", "port: 80, ports: 81, bindTo", "merge it into that key"),
     ],
 )
 def test_message_proposes_nothing_that_would_mislead(right, mistake, advice, tmp_path):

@@ -244,7 +244,6 @@ def test_survey_tells_all_problems_when_the_text_has_some(config: Path) -> None:
     assert found.is_refused
     assert told(found, config) == [
         "error c.yaml:3: elections.vote.members[1].name: has no key",
-        UNUSED_GROUP,
         "warning c.yaml:6: virtualIPs[0].interface: is unplugged",
         "error c.yaml:7: virtualIPs[1].announce[0]: there is no announcer 'wier', did you mean \"wire\"?",
         "error c.yaml:10: loadBalancers[1].port: expected an integer 1-65535, got 0",

@@ -123,7 +123,8 @@ virtualIPs: [{", ".join(f"{{name: v{number}, {it}}}" for number, it in enumerate
 
 
 def test_check_warns_that_a_kernel_route_cannot_be_demoted(tmp_path):
-    (problem,) = look(tmp_path, "address: 192.0.2.1, announce: [route]", when_unfit="demote").problems
+    problem, unused = look(tmp_path, "address: 192.0.2.1, announce: [route]", when_unfit="demote").problems
+    assert "no virtual IP uses this announcer" in unused.message
     assert "set whenUnfit: withdraw" in problem.message
 
 

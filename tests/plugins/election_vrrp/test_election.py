@@ -65,9 +65,11 @@ async def test_backup_names_the_holder_and_sends_nothing(tmp_path) -> None:
                 }
             ],
             "warnings": [],
+            "notes": [],
             "ignored": {},
             "problem_details": [],
         }
+        assert "cannot see whether one is alive" in first.election.status()["notes"][0]
 
 
 @pytest.mark.parametrize("keys", [{}, {"version": 2}, {"version": 2, "interval": "3s"}, {"interval": "10ms"}], ids=str)

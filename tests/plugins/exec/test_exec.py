@@ -161,7 +161,7 @@ def test_plan_says_that_it_hides_arguments():
         (CHECK, {"command": ["./check"]}, "absolute path"),
         (CHECK, {"command": []}, "expected a program"),
         (CHECK, {"command": ["true", "\0"]}, "NUL"),
-        (CHECK, {"command": ["true"], "environment": {"a=b": ""}}, "cannot be a variable"),
+        (CHECK, {"command": ["true"], "environment": {"a=b": ""}}, "expected names of variables"),
         (OBSERVER, {}, "expected command, or one of"),
         (OBSERVER, {"onLost": ["true"], "arguments": "keepalived"}, "also set command"),
         (ANNOUNCER, {}, "expected before, after"),

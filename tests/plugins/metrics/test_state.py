@@ -225,7 +225,7 @@ def expressions(value: Any) -> list[str]:
 def test_examples_name_metrics_that_exist(file: str) -> None:
     text = (EXAMPLES / file).read_text()
     named = set(re.findall(r"\bkubevip_\w+", " ".join(expressions(yaml.safe_load(text)))))
-    served = {name.partition(" ")[0] for name in samples(Metrics(), STATUS)}
+    served = {name.partition(" ")[0] for name in samples(Metrics(), {**STATUS, "certificates": [{"file": "a"}]})}
     assert len(named) > 5
     assert named <= served
 

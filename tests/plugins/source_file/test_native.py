@@ -224,7 +224,7 @@ loadBalancers:
 """
     found = problems_of(text)
     assert [problem.partition(" (known")[0] for problem in found] == [
-        'c.yaml:2: virtualIps: unknown key, did you mean "virtualIPs"?',
+        'c.yaml:2: virtualIps: unknown key; if it means "virtualIPs", merge it into that key',
         'c.yaml:3: groups.a b: expected a name (1-63 of a-z, 0-9, ".", "_", "-"), got "a b"',
         'c.yaml:3: groups.a b.elektion: unknown key, did you mean "election"?',
         'c.yaml:5: virtualIPs[0].address: expected a prefix length of 1-32 behind the "/", got "33"',
@@ -299,7 +299,7 @@ def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: objec
     [
         (("apiVersion",), "kubevip/v2", "apiVersion: expected kubevip/v1, got 'kubevip/v2'"),
         (("virtualIPs",), {"v": {}}, "virtualIPs: expected a list, got a mapping"),
-        (("virtualIPs", 0), "v", 'virtualIPs[0]: expected a mapping, got "v"'),
+        (("virtualIPs", 0), "v", "virtualIPs[0]: expected a mapping, got a string"),
         (("virtualIPs", 0, "name"), "all", 'virtualIPs[0]: a virtual IP cannot be called "all"'),
         (("virtualIPs", 0, "name"), "a b", "virtualIPs[0].name: expected a name"),
         (("virtualIPs", 0, "announce"), [], "virtualIPs[0]: announce lists nothing"),

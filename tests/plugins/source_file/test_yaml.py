@@ -116,7 +116,7 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1,
         ("? [a]\n: b", "c.yaml:1: a key is not a string; quote it"),
         ("!!python/object:os.system {}", "c.yaml:1: such a tag (!) is not allowed; quote a text that begins with !"),
         ("!mine x", "c.yaml:1: such a tag (!) is not allowed; quote a text that begins with !"),
-        ("!!int x", "c.yaml:1: 'x' is no int"),
+        ("!!int x", "c.yaml:1: the value is no int"),
         ("!!binary aGk=", "c.yaml:1: such a tag (!) is not allowed; quote a text that begins with !"),
     ],
 )

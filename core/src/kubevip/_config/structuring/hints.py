@@ -87,6 +87,8 @@ def explain_unknown_key(key: str, known: Collection[str], given: Mapping[object,
     """Return the message for an unknown key of the mapping `given`. It proposes no key that is there already."""
     if meant := guess_key(key, [it for it in known if it not in given]):
         return f'unknown key, did you mean "{meant}"?'
+    if meant := guess_key(key, known):
+        return f'unknown key; if it means "{meant}", merge it into that key'
     if advice := _ADVICE.get(_normalize(key)):
         return f"unknown key; {advice}"
     return f"unknown key{did_you_mean('', known)}{_TO_OPTIONS if 'bindTo' in known else ''}"
