@@ -35,8 +35,10 @@ PLACES = {
     "kubevip.BackendCheck.sendHex": (HEAD + BALANCER % "healthCheck: {type: tcp, %s}", "sendHex"),
     "kubevip.CheckStep.send": (HEAD + BALANCER % "healthCheck: {type: tcp, expect: a, then: [{%s}]}", "send"),
     "kubevip.CheckStep.sendHex": (HEAD + BALANCER % "healthCheck: {type: tcp, expect: a, then: [{%s}]}", "sendHex"),
-    "proxy_http.Headers.set": (HEAD + BALANCER % "http: {requestHeaders: {set: {%s}}}", "Authorization"),
-    "proxy_http.Headers.add": (HEAD + BALANCER % "http: {requestHeaders: {%s}}", "add"),
+    "proxy_http.Headers.set": (HEAD + BALANCER % "http: {responseHeaders: {set: {%s}}}", "Set-Cookie"),
+    "proxy_http.RequestHeaders.set": (HEAD + BALANCER % "http: {requestHeaders: {set: {%s}}}", "Authorization"),
+    "proxy_http.RequestHeaders.add": (HEAD + BALANCER % "http: {requestHeaders: {%s}}", "add"),
+    "proxy_http.Headers.add": (HEAD + BALANCER % "http: {responseHeaders: {%s}}", "add"),
 }
 
 FORMS = [
