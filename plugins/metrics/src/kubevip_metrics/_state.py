@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import frozen
@@ -339,7 +340,7 @@ def _services(node: _Table[Status]) -> Iterator[Metric]:
     def details(kind: str) -> _Table[ServiceDetail]:
         """Return the own status of each service of a kind, labelled with the service's name."""
         services = node.expand(lambda it: [row for row in it.services if row.kind == kind])
-        return services.label(**{kind: lambda it: it.name}).expand(lambda it: [read_row(ServiceDetail, it.detail)])
+        return services.label(**{kind: attrgetter("name")}).expand(lambda it: [read_row(ServiceDetail, it.detail)])
 
     yield details("announcer").counter(
         "kubevip_vip_conflicts",

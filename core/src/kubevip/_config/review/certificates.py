@@ -64,8 +64,8 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
 def _examine_section(section: object, places: Places, now: float) -> Iterator[tuple[CertificateRow, Place]]:
     read = [(source, path, chain) for source, path in _find_sources(section) if (chain := _read(source))]
     names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
-    hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME) if names else ()
-    uncovered = [host for host in hosts if host and not is_covered(host, names)]
+    hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
+    uncovered = [host for host in hosts if host and names and not is_covered(host, names)]
     for source, path, chain in read:
         expiring = find_expiring(chain, source.use)
         problem = describe_dates(expiring, now) or describe_misuse(chain, source.use)
@@ -103,7 +103,8 @@ def _read_file(file: str, version: object) -> Sequence[Certificate]:
 
 def find_expiring(certificates: Sequence[Certificate], use: str) -> Certificate:
     """Return the certificate whose end makes the file useless: the first one of a chain, the last one of some CAs."""
-    return (max if use == "ca" else min)(certificates, key=lambda it: it.not_after)
+    by_end = sorted(certificates, key=lambda it: it.not_after)
+    return by_end[-1] if use == "ca" else by_end[0]
 
 
 def describe_dates(certificate: Certificate, now: float) -> str:
