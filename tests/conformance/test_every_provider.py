@@ -30,6 +30,7 @@ ELSEWHERE = {
     (Kind.ANNOUNCER, "bgp"): "plugins.announce_bgp.test_duties_netns:test_bgp_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "exec"): "plugins.exec.test_exec:test_exec_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "route"): "plugins.announce_bgp.test_duties_netns:test_route_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "virtual-routes"): "integration.test_virtual_routes:test_routes_keep_the_duties",
     (Kind.CHECK, "apiserver"): "plugins.control_plane.test_apiserver_check:test_check_keeps_the_duties_of_a_check",
     (Kind.CHECK, "exec"): "plugins.exec.test_exec:test_exec_check_keeps_the_contract",
     (Kind.CHECK, "http"): "plugins.checks.test_checks:test_http_check_keeps_the_contract",

@@ -330,6 +330,17 @@ announcers:
   at: virtualIPs.0.announce.1.arp
   start: {/virtualIPs.0.announce: [address, {arp: {}}, bgp]}
   edits: {alsoOn: ["*"]}
+- of: announcer virtual-routes options
+  at: virtualIPs.0.announce.1.virtual-routes
+  start: {/virtualIPs.0.announce: [address, {virtual-routes: {routes: [{to: 198.51.100.0/24, interface: e0}]}}, bgp]}
+  edits:
+    routes.0.to: 198.51.100.0/25
+    routes.0.via: 10.0.1.1
+    routes.0.interface: null
+    routes.0.source: 192.0.2.7
+    routes.0.table: 100
+    routes.0.metric: 7
+    routes.1.type & routes.1.to: [blackhole, 203.0.113.0/24]
 - of: announcer address
   at: announcers.address
   edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, tellClients: false, fence: "off"}
@@ -402,6 +413,7 @@ elections:
   start: {/groups.web.election: vrrp, id: 51, interface: e0, members: [{name: n1}]}
   edits:
     priority: 110
+    startupDelay: 1s
     weight: 10
     members.0.priority: 120
     members.1.name: n2

@@ -349,3 +349,14 @@ async def test_only_a_backup_of_version_2_is_upgraded(tmp_path) -> None:
         with pytest.raises(ElectionError, match="run `kubevip drain` first"):
             async with first.election.hand_over(8):
                 pass
+
+
+@pytest.mark.parametrize(("age", "held_after"), [(2.0, 28.3), (3600.0, TAKEOVER)])
+async def test_node_only_listens_during_its_startup_delay(tmp_path, monkeypatch, age, held_after) -> None:
+    """An old process opens the election after an edit or an upgrade, and does not wait again."""
+    monkeypatch.setattr("kubevip_election_vrrp._election.read_process_age", lambda: age)
+    async with open_segment(tmp_path) as segment:
+        node, began = segment.start("n2", config_of(id=51, members=MEMBERS, startupDelay="30s")), current_time()
+        await sleep(40)
+        assert node.reports[-1].cause.stood_at - began == pytest.approx(held_after, abs=0.15)
+        assert segment.sent[0][0] >= node.reports[-1].cause.stood_at

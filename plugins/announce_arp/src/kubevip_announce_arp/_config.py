@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import enum
+from ipaddress import IPv4Network, IPv6Network
+from typing import Literal
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import Duration, IPAddress
 
 #: Without a fence: how long an address lives when nothing renews it, and how often it is renewed.
 UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS = 2, 0.5
@@ -104,3 +106,46 @@ class ArpOptions:
 
     also_on: tuple[str, ...] = ()
     """Further devices on which to announce the address and answer for it; `*`: all that lead to a network."""
+
+
+@frozen(kw_only=True)
+class VirtualRoute:
+    """A route of the holder, as `ip route` has it: `{to: 10.8.0.0/16, via: 192.168.0.1}`."""
+
+    to: IPv4Network | IPv6Network
+    """The destination; `0.0.0.0/0` or `::/0` for a default route."""
+    via: IPAddress | None = None
+    """The gateway; None: the destination is on the link of `interface`."""
+    interface: str | None = None
+    """The interface; None: the one that reaches `via`."""
+    source: IPAddress | None = None
+    """The source address that the machine prefers for this destination, such as the virtual IP."""
+    table: int = 254
+    """The number of the routing table; 254 is `main`."""
+    metric: int = 0
+    """Of two routes to one destination the one with the lower metric is used; 0: the kernel's default."""
+    type: Literal["unicast", "blackhole", "unreachable", "prohibit"] = "unicast"
+    """Whether packets are forwarded, dropped, or refused with one of two ICMP errors."""
+
+    def __attrs_post_init__(self) -> None:
+        if any(it is not None and it.version != self.to.version for it in (self.via, self.source)):
+            raise ValueError(f"via and source have to be IPv{self.to.version}, like {self.to}")
+        if (self.type == "unicast") != (self.via is not None or self.interface is not None):
+            raise ValueError("a unicast route needs via or interface, and any other type has neither")
+        if self.interface is not None and not (0 < len(self.interface) <= 15 and self.interface.isprintable()):
+            raise ValueError(f"interface: expected the name of an interface, got {self.interface[:40]!r}")
+        if not 0 < self.table < 1 << 32 or not 0 <= self.metric < 1 << 32:
+            raise ValueError("expected a table of 1-4294967295, and a metric of 0-4294967295")
+
+
+@frozen(kw_only=True)
+class VirtualRoutesConfig:
+    """The announcer "virtual-routes": routes that come and go with a virtual IP. Each virtual IP lists its own."""
+
+
+@frozen(kw_only=True)
+class VirtualRoutesOptions:
+    """The routes of one virtual IP: `announce: [address, arp, {virtual-routes: {routes: [...]}}]`."""
+
+    routes: tuple[VirtualRoute, ...] = ()
+    """The routes that the node has while it holds the address."""

@@ -12,6 +12,8 @@ from kubevip_announce_arp._config import (
     AddressConfig,
     ArpConfig,
     FencePolicy,
+    VirtualRoutesConfig,
+    VirtualRoutesOptions,
 )
 
 if TYPE_CHECKING:
@@ -66,3 +68,18 @@ def describe_arp(config: ArpConfig, outlook: Outlook) -> Description:
     if config.refresh:
         times.append(f"every {config.refresh:g} s")
     return Description(lines=(f"{what} {', '.join(times)}",), problems=tuple(problems))
+
+
+def describe_virtual_routes(config: VirtualRoutesConfig, outlook: Outlook) -> Description:
+    """Describe each route, and warn of an interface that this machine lacks."""
+    lines: list[str] = []
+    problems: list[Problem] = []
+    for vip in outlook.vips:
+        for route in (it for own in vip.options.values() if isinstance(own, VirtualRoutesOptions) for it in own.routes):
+            words = {"via": route.via, "dev": route.interface, "src": route.source}
+            way = " ".join(f"{word} {value}" for word, value in words.items() if value) or route.type
+            lines.append(f"route {route.to} {way}, with {vip.address}")
+            if route.interface is not None and outlook.machine.interface(route.interface) is None:
+                message = f"{outlook.node_name} has no interface {route.interface}, so it gets no route to {route.to}"
+                problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
+    return Description(lines=tuple(lines), problems=tuple(problems))

@@ -1,4 +1,4 @@
-"""The announcers "address" (on the device, behind a kernel fence) and "arp" (gratuitous ARP, NDP)."""
+"""The announcers "address" (on the device, behind a kernel fence), "arp" (gratuitous ARP, NDP) and "virtual-routes"."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 
 from kubevip import AnnouncerProvider, Finding, Host, Outlook, Provider, hookimpl
 from kubevip.abc import Announcer
-from kubevip_announce_arp._config import AddressConfig, ArpConfig, ArpOptions
-from kubevip_announce_arp._describe import describe_address, describe_arp
+from kubevip_announce_arp._config import AddressConfig, ArpConfig, ArpOptions, VirtualRoutesConfig, VirtualRoutesOptions
+from kubevip_announce_arp._describe import describe_address, describe_arp, describe_virtual_routes
 
 
 def open_address(config: AddressConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
@@ -28,6 +28,15 @@ def open_arp(config: ArpConfig, host: Host) -> AbstractAsyncContextManager[Annou
 
     require("arp", CAP_NET_RAW)
     return open_instance(config, host)
+
+
+def open_virtual_routes(config: VirtualRoutesConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
+    """Open the announcer "virtual-routes"; see `_routes/announcer.py`."""
+    from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, require
+    from kubevip_announce_arp._routes.announcer import open_announcer
+
+    require("virtual-routes", CAP_NET_ADMIN)
+    return open_announcer(host)
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
@@ -72,9 +81,19 @@ ARP = Provider(
     needs_one_holder=True,
 )
 
+VIRTUAL_ROUTES = Provider(
+    name="virtual-routes",
+    summary="Add routes to the node while it holds a virtual IP",
+    config=VirtualRoutesConfig,
+    options=VirtualRoutesOptions,
+    open=open_virtual_routes,
+    describe=describe_virtual_routes,
+)
+
 
 @hookimpl
 def kubevip_announcers() -> Iterable[AnnouncerProvider]:
-    """Provide both announcers."""
+    """Provide the announcers."""
     yield ADDRESS
     yield ARP
+    yield VIRTUAL_ROUTES

@@ -35,6 +35,8 @@ class Candidate:
     def __init__(self, candidacy: Candidacy, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
         routers = config.routers_of(candidacy.group)
         self.config, self.is_cut_off = config, False
+        self.listens_until = -math.inf
+        """This node takes the group from nobody before that time, also when it hears no holder."""
         self.ports = [Port(router, config, password, network) for router in routers]
         self.router = Router(
             version=config.version,
@@ -147,7 +149,8 @@ class Candidate:
         self._most_added = max(self._most_added, added)
         others = (config.priority_of(it, prefer) for it in config.members if it is not own)
         best = tuple(weigh(it, weight=config.weight, added=self._most_added) for it in others)
-        self.router.other_priorities, self.router.may_hold = None if own is None else best, candidacy.may_lead()
+        self.router.other_priorities = None if own is None else best
+        self.router.may_hold = candidacy.may_lead() and now >= self.listens_until
         self.effective_priority = weigh(
             config.priority_of(own, prefer), weight=config.weight, passes_checks=fitness > 0, added=added
         )

@@ -95,6 +95,8 @@ class VrrpConfig:
     """Version 3 over IPv4: the kind that is sent. All kinds are accepted."""
     gateway: IPv4Address | Literal["auto"] | None = None
     """A node is unfit while this neighbour answers no ARP; `auto`: the gateway of the default route."""
+    startup_delay: Duration = field(default=Duration(0.0))
+    """How long after its start kubevip only listens: for links that lose packets for a while after a boot."""
     cluster: str = ""
     """The file's `cluster`. VRRP has no field for it: only `id` keeps clusters apart."""
 
@@ -104,6 +106,8 @@ class VrrpConfig:
         _check_byte("priority", self.priority)
         if not -253 <= self.weight <= 253:
             raise ValueError(f"weight: {self.weight} is not between -253 and 253")
+        if not 0 <= self.startup_delay <= 3600:
+            raise ValueError(f"startupDelay: expected 0s-1h, got {self.startup_delay:g} s")
         if twice := [name for name, count in Counter(it.name.lower() for it in self.members).items() if count > 1]:
             raise ValueError(f"members: two are called {twice[0]}")
         if len({it.address is None for it in self.members}) > 1:

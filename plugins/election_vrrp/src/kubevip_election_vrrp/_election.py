@@ -20,6 +20,7 @@ from kubevip_election_vrrp._network import neighbours
 from kubevip_election_vrrp._network.link import Link
 from kubevip_election_vrrp._port import Network
 from kubevip_election_vrrp._protocol.router import State
+from kubevip_election_vrrp._startup import read_process_age
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
@@ -96,6 +97,8 @@ class Vrrp:
             candidacy, self._config, self._password, self._host, self._network
         )
         candidate.is_cut_off = bool(self._gateway_problem)
+        if delay := self._config.startup_delay:  # after it, a holder gets the usual three intervals to be heard
+            candidate.listens_until = current_time() - read_process_age() + delay + 3 * self._config.interval_seconds
         try:
             await candidate.run(self._held_until.pop(group, -math.inf))
         finally:
@@ -104,7 +107,8 @@ class Vrrp:
     def reconfigure(self, config: VrrpConfig) -> bool:
         """Apply new priorities without giving a group up; return False if anything else has changed."""
         old = self._config
-        if evolve(config, priority=old.priority, weight=old.weight, members=old.members) != old:
+        same = evolve(config, priority=old.priority, weight=old.weight, members=old.members)
+        if evolve(same, startup_delay=old.startup_delay) != old:
             return False
         if {it.address for it in config.members} != {it.address for it in old.members}:
             return False
@@ -184,7 +188,8 @@ class Vrrp:
         """Say why this node knows no holder; see `kubevip.abc.SupportsReasons`."""
         if (candidate := self._candidates.get(group)) is None:
             return ""
-        return next((problem.message for port in candidate.ports for problem in port.problems()), "")
+        waiting = "this node waits for its startupDelay" if current_time() < candidate.listens_until else ""
+        return next((problem.message for port in candidate.ports for problem in port.problems()), waiting)
 
     def status(self) -> Mapping[str, object]:
         """Return each router's state, the problems, and the counts of ignored packets by reason."""
