@@ -32,6 +32,8 @@ from kubevip.status import problems_of, read_status
 from kubevip.testing import free_port
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
+from kubevip_import._command import convert
+from kubevip_import._files import File
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.network import SUBNET, open_network
@@ -228,12 +230,22 @@ def test_site_redirects_routes_and_edits(tmp_path):
 def check_from_guide(heading, port):
     """Return the result of the check that the guide has under `heading`: "" if it passes."""
     block = re.search(rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/load-balancing.md").read_text())[1]
-    check = structure(Section(provider="test", data=yaml.safe_load(block)["healthCheck"]), BackendCheck)
+    return run_check(yaml.safe_load(block)["healthCheck"], port)
+
+
+def run_check(keys, port):
+    check = structure(Section(provider="test", data=keys), BackendCheck)
     loop, results = Loop(), []
     Probe(loop, ProbeSettings(wire_check(check)), Target("db", "127.0.0.1", port), results.append).begin()
     while not results:
         loop.turn(0.1)
     return results[0]
+
+
+def check_from_haproxy(option, port):
+    """Run the import of one of HAProxy's checks once, and return its result."""
+    text = f"listen a\nbind :80\noption {option}\ntimeout check 20s\nserver a 127.0.0.1:{port} check"
+    return run_check(convert([File(name="a", text=text)]).sections["loadBalancers"]["a"]["healthCheck"], port)
 
 
 def find_server(name):
@@ -261,9 +273,42 @@ def test_check_of_redis_passes_on_the_primary_alone():
     port = free_port()
     with database(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]):
         until(lambda: check_from_guide("Redis", port), "")
+        until(lambda: check_from_haproxy("redis-check", port), "")
         with socket.create_connection(("127.0.0.1", port)) as admin:
             admin.sendall(b"REPLICAOF 127.0.0.1 %d\r\n" % free_port())
             until(lambda: check_from_guide("Redis", port), "its answer lacks 'role:master'")
+
+
+@pytest.mark.process
+def test_imported_checks_pass_on_a_choosy_nginx():
+    """It refuses a handshake without a known name, and a request with an unknown host."""
+    tls, plain = free_port(), free_port()
+    paths = "".join(f"{it}_temp_path .;" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    servers = f"server {{listen 127.0.0.1:{tls} ssl; ssl_reject_handshake on;}} server {{listen 127.0.0.1:{plain};"
+    servers += "if ($http_host) {return 444;} return 200;}"
+    text = f"daemon off; master_process off; pid pid; events {{}} http {{access_log off; {paths} {servers}}}"
+    write = ["sh", "-c", 'echo "$0" > nginx.conf', text]
+    with database(write, ["nginx", "-p", "FOLDER", "-c", "nginx.conf", "-e", "stderr"]):
+        until(lambda: check_from_haproxy("ssl-hello-chk", tls), "")
+        until(lambda: check_from_haproxy("httpchk", plain), "")
+        assert check_from_haproxy("ssl-hello-chk", plain) != ""
+
+
+@pytest.mark.process
+def test_check_of_smtp_passes():
+    def answer():
+        with suppress(OSError):
+            while True:
+                with listening.accept()[0] as sock, sock.makefile("rb") as lines, suppress(OSError):
+                    sock.sendall(b"220 mail\r\n")
+                    if lines.readline().startswith(b"HELO "):
+                        sock.sendall(b"250 mail\r\n")
+                        lines.readline()
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        threading.Thread(target=answer, daemon=True).start()
+        until(lambda: check_from_guide("SMTP", listening.getsockname()[1]), "")
+        listening.shutdown(socket.SHUT_RDWR)
 
 
 @pytest.mark.slow
@@ -272,6 +317,7 @@ def test_check_of_postgresql_passes():
     make = ["initdb", "--no-sync", "-U", "postgres", "-A", "trust", "FOLDER/data"]
     with database(make, ["postgres", "-D", "FOLDER/data", "-k", "FOLDER", "-h", "127.0.0.1", "-p", str(port)]):
         until(lambda: check_from_guide("PostgreSQL", port), "")
+        until(lambda: check_from_haproxy("pgsql-check user postgres", port), "")
 
 
 @pytest.mark.slow
@@ -299,3 +345,6 @@ def test_check_of_mariadb_passes():
     server = ["mariadbd", *options, *listen, "--init-file=FOLDER/init.sql"]
     with database(["mariadb-install-db", *options, "--skip-test-db"], user, server):
         until(lambda: check_from_guide("MariaDB", port), "")
+        until(lambda: check_from_haproxy("mysql-check user kubevip", port), "")
+        assert check_from_haproxy("mysql-check user stranger", port) != ""
+        until(lambda: check_from_haproxy("mysql-check", port), "")

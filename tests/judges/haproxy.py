@@ -16,8 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from ipaddress import ip_address
+from itertools import pairwise
 from pathlib import Path
 from random import Random
+from statistics import mean
+from urllib.parse import urlsplit
 
 from tests.integration.pair import KUBEVIP, find_program
 from tests.judges import haproxy_servers
@@ -33,6 +36,7 @@ from kubevip_lab._network.network import open_network
 BATCH = 8
 #: How long two answers may differ: checks have to settle, and a busy machine trips short timeouts.
 PATIENCE_SECONDS = 12
+_SLACK = 1.75  # between the pauses of the two programs: a busy machine delays checks
 _REPEATS = 8  # of a request, so that each server has had its turn
 
 
@@ -140,6 +144,7 @@ def _describe(response: http.client.HTTPResponse, seen: dict) -> dict:
     seen["cookie"] = next((it.partition(";")[0] for it in cookies if it.startswith("SERVER")), "")
     seen["cookies"] = [it for it in cookies if not it.startswith("SERVER")]
     seen |= {name: ", ".join(fields.get_all(name, [])) for name in ("X-Served", "X-Extra")}
+    seen["client is to close"] = fields["Connection"] == "close"
     return seen | json.loads(fields["X-Seen"])
 
 
@@ -152,6 +157,8 @@ def are_alike(judged: dict, own: dict, knock: Knock) -> bool:
         if judged.get(name, "claimed") == "claimed" and own.get(name) != "claimed":
             own.pop(name, None)
             judged.pop(name, None)
+    if "x-real-ip" in judged:  # HAProxy writes a client of IPv4 in this way on a socket of IPv6
+        judged["x-real-ip"] = judged["x-real-ip"].removeprefix("::ffff:")
     theirs, ours = (it.pop("x-forwarded-for", "").replace("::ffff:", "") for it in (judged, own))
     is_named = ours == theirs or ours.endswith(knock.source)
     return judged == own and is_named
@@ -162,10 +169,11 @@ def judge(seeds, folder: Path) -> dict:
     authority, failing, result = haproxy_servers.prepare(folder), set(), {"compared": [], "differences": {}}
     with open_network() as network, ThreadPoolExecutor(BATCH) as pool:
         hosts = [network.add_host(name, ip_address(f"10.77.0.{it}")) for it, name in enumerate(("theirs", "ours"), 70)]
+        checks = []
         for host in hosts:
             with host.entered():
                 Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("32768 60999")  # above those of the files
-                haproxy_servers.start(authority, failing)
+                checks.append(haproxy_servers.start(authority, failing))
         seeds = list(seeds)
         for at in range(0, len(seeds), BATCH):
             files = {seed: write(seed, 10000 + 20 * (seed % 1000), folder) for seed in seeds[at : at + BATCH]}
@@ -179,6 +187,9 @@ def judge(seeds, folder: Path) -> dict:
                     time.sleep(1.5)  # noqa: TID251 -- spares most requests a second try
                     found = pool.map(lambda it: _compare(*it, hosts, Clients(folder)), files.items())
                     result["differences"] |= {str(seed): it for seed, it in zip(files, found, strict=True) if it}
+            for seed, file in files.items():
+                if difference := _compare_checks(file, imported[seed], *checks):
+                    result["differences"].setdefault(str(seed), difference)
             result["compared"] += files
     return result
 
@@ -208,6 +219,36 @@ def _start_all(files, imported, hosts, folder, stack) -> None:
             assert process.poll() is None, f"{name} has ended: {(folder / f'{name}.log').read_text()[-3000:]}"
         assert time.monotonic() < end, (folder / "kubevip.log").read_text()[-3000:]
         time.sleep(0.2)  # noqa: TID251
+
+
+def _compare_checks(file: Written, balancers, theirs, ours) -> str:
+    """Return the first server that got other bytes from kubevip's checks, or got them at another pace; "" without any.
+
+    HAProxy checks a server once, also one that gets no clients; kubevip checks it for each port.
+    """
+    for address in (it for it in file.backend_of if ours[it] and theirs[it]):
+        judged, own = ({sent for _, sent in seen[address]} for seen in (theirs, ours))
+        if max(judged, key=len) != max(own, key=len):  # a dialogue with a failing server ends early
+            return f"the checks of {address}\n  HAProxy: {judged}\n  kubevip: {own}"
+        judged, own = (_list_pauses(seen[address]) for seen in (theirs, ours))
+        ports = sum(address in _list_used(it) for it in balancers.values())
+        if not ports or min(len(judged), len(own)) <= 5 * ports:
+            continue
+        if not min(judged) / _SLACK < mean(own) * ports < mean(judged) * _SLACK:
+            return (
+                f"the pauses between the checks of {address}\n  HAProxy: {mean(judged)}\n  kubevip: {mean(own) * ports}"
+            )
+    return ""
+
+
+def _list_used(balancer) -> list[str]:
+    """Return the addresses of the backends that get new clients."""
+    used = (it for it in balancer.get("backends", ()) if it.get("weight") != 0)
+    return [urlsplit(it["url"]).hostname if "url" in it else it["address"] for it in used]
+
+
+def _list_pauses(checks) -> list[float]:
+    return [after - before for before, after in pairwise(sorted(began for began, _ in checks))]
 
 
 def _compare(seed: int, file: Written, hosts, clients: Clients) -> str:

@@ -40,6 +40,7 @@ _TESTS = (
     *("path /api /up", "path_beg /api", "path_beg -i /api/ /static", "path_end .php .css", "path_sub admin"),
     *("path -m beg /.well-known/acme/", "path -m sub -- /v1", "url_beg /admin", "method POST", "method GET PUT"),
     *("hdr_sub(User-Agent) -i bot", "hdr_beg(user-agent) curl", "hdr(X-Mode) -m found", "hdr(X-Mode) -i b"),
+    *("path_reg ^/api(/|$) \\.css$", "path -i -m reg ^/a[a-z]+/x", "hdr_reg(host) ^[a-z]+\\.example"),
     *("ssl_fc", "dst_port {base}", "dst_port {base}:{last}", "always_true", "always_false"),
 )
 _PREDEFINED = (
@@ -61,6 +62,8 @@ _FIELDS = (
     *("http-response set-header X-Served set", "http-response add-header X-Served added", "rspadd X-Extra:\\ old"),
     *("http-response del-header X-Served", "http-response add-header Set-Cookie edge=1"),
     "http-request del-header X-Forwarded-For\noption forwardfor",
+    "http-request set-header X-Real-IP %[src]",
+    "option forwardfor header X-Real-IP",
     *("http-request del-header X-Forwarded-Proto", "http-request set-header X-Forwarded-Host %[req.hdr(host)]"),
     *("http-request set-header X-Forwarded-Proto https", "http-request set-header X-Forwarded-For %[src]"),
     *(
@@ -68,6 +71,19 @@ _FIELDS = (
         "option forwardfor",
         "option forwardfor except 10.0.0.0/8",
     ),
+)
+_REWRITES = (
+    *(
+        "set-path /fixed",
+        "set-path /v2%[path]",
+        "set-path %[path,regsub(^/api/?,/)]",
+        "set-path %[path,regsub(I/,-,i)]",
+    ),
+    *(r"replace-path /(a[a-z]+)/(.*) /\2/\1", r"replace-uri ^/admin/(.*) /inner/\1"),
+)
+_MODES = (
+    *("option http-keep-alive", "option http-server-close", "option http-server-close", "option httpclose"),
+    *("option httpclose\nno option httpclose", "option http-server-close\nno option http-server-close"),
 )
 #: Each check, with the options that it needs of servers.
 _CHECKS = (
@@ -84,7 +100,23 @@ _CHECKS = (
     ("option httpchk GET /missing\nhttp-check expect string well", "check"),
     (f"option httpchk\nhttp-check connect port {servers.HTTPS} ssl\nhttp-check send meth GET", "check verify none"),
     ("option httpchk GET /health", f"check check-ssl port {servers.HTTPS} verify none"),
+    ("option httpchk GET /health", f"check check-ssl check-sni inside.example port {servers.NAMED} verify none"),
     ("option httpchk GET /health", "check no-check"),
+    ("option httpchk POST /health HTTP/1.1", "check"),
+    (
+        "option httpchk\nhttp-check comment a\nhttp-check send meth PUT ver HTTP/1.1 hdr Host a hdr X-Key b body c",
+        "check",
+    ),
+    ("option httpchk GET /missing\nhttp-check expect ! rstatus ^5", "check"),
+    ("option httpchk GET /missing\nhttp-check expect rstring ^w.l+$", "check"),
+    ("option ssl-hello-chk", f"check port {servers.NAMED}"),
+    ("option smtpchk EHLO judge.example", f"check port {servers.SMTP}"),
+    ("option mysql-check", f"check port {servers.MYSQL}"),
+    ("option mysql-check user judge pre-41", f"check port {servers.MYSQL}"),
+    (
+        "option tcp-check\ntcp-check expect rstring ^220\ntcp-check send NOOP\\r\\n\ntcp-check expect string well",
+        f"check port {servers.SMTP}",
+    ),
     ("option ssl-hello-chk", f"check port {servers.HELLO}"),
     ("option smtpchk", f"check port {servers.SMTP}"),
     ("option mysql-check user judge", f"check port {servers.MYSQL}"),
@@ -99,7 +131,7 @@ _CHECKS = (
 )
 _SERVER_OPTIONS = (
     *("maxconn 50 maxqueue 100 minconn 50", "slowstart 10ms", "on-marked-down shutdown-sessions", "tfo"),
-    *("downinter 1s fastinter 1s", "init-addr last,libc,none resolvers dns resolve-prefer ipv4"),
+    *("downinter 500ms fastinter 500ms", "init-addr last,libc,none resolvers dns resolve-prefer ipv4"),
 )
 _BIND_OPTIONS = ("name one", "thread 1", "process 1", "defer-accept", "tfo", "transparent")
 _TLS_OPTIONS = (
@@ -126,10 +158,11 @@ _HARMLESS = {
     ),
     "http frontend": (
         "capture request header Host len 32|http-request capture req.hdr(Host) len 32|option httplog|option httpslog"
-        "|timeout http-keep-alive 5s|timeout http-request 20s|clitimeout 30000|compression algo gzip|filter compression"
+        "|timeout http-keep-alive 15s|timeout http-request 20s|clitimeout 30000"
     ),
     "http backend": (
-        "option http-keep-alive|option http-server-close|option httpclose|http-reuse safe|timeout tunnel 1h"
+        "http-reuse safe|timeout tunnel 1h|stats hide-version|stats realm judge|stats scope .|stats show-desc"
+        "|stats show-legends|stats show-modules|stats show-node|stats admin if FALSE"
     ),
 }
 #: What Debian's HAProxy gets in place of the words that it no longer knows.
@@ -242,6 +275,7 @@ class _Writer:
             self._add(*(it for it in fields if it.startswith(("reqadd", "rspadd"))))
             for answer in sorted(rng.sample(_ANSWERS, rng.choice((0, 0, 1, 2))), key=lambda it: it[0] == "r"):
                 self._add(f"{answer} {self._condition()}")
+            self._maybe(0.3, *_MODES)
 
     def _write_frontend(self, port, is_http):
         rng = self._rng
@@ -253,16 +287,20 @@ class _Writer:
         kind = "http" if is_http else "name" if is_by_name else "tcp"
         if is_http:
             self._maybe(0.25, "monitor-uri /up")
-            self._maybe(0.1, "stats uri /admin\nstats auth judge:secret")
+            self._maybe(0.1, "stats enable\nstats uri /admin\nstats auth judge:secret")
             for _ in range(rng.choice((0, 1, 2, 3))):
                 condition = self._condition()
                 self._add(f"use_backend {self._choose_backend(kind)} {condition}")
         elif is_by_name:
-            self._add("tcp-request inspect-delay 5s", "tcp-request content accept if { req.ssl_hello_type 1 }")
+            hello, waits = f"{rng.choice(('req.', 'req_'))}ssl_hello_type 1", "tcp-request content accept if"
+            self._add("tcp-request inspect-delay 5s")
+            self._add(rng.choice((f"{waits} {{ {hello} }}", f"acl hello {hello}\n{waits} hello")))
             names = ("-i git.example.org", "-m end .apps.example.org", "-m end apps.example.org", "-m end .example.org")
             for name in rng.sample(names, rng.randint(1, 3)):
                 fetch = rng.choice(("req.ssl_sni", "req_ssl_sni"))
                 self._add(f"use_backend {self._choose_backend(kind)} if {{ {fetch} {name} }}")
+        elif any(it == Port(port + 2, "tls") for it in self._file.ports):
+            self._add(f"use_backend {self._choose_backend(kind)} if {{ ssl_fc_sni -i other.test }}")
         if is_listen:
             self._add_servers(kind, f"f{port}")
         elif rng.random() < 0.9 or kind == "tcp":
@@ -273,7 +311,7 @@ class _Writer:
         places = (":{0}", "*:{0}", "127.0.0.1:{0}", ":::{0}", ":::{0} v6only", ":::{0} v4v6", "127.0.0.1:{0},::1:{0}")
         self._add(f"bind {rng.choice((*places, ':{0}-{1}')).format(port, port + 1)} {rng.choice(_BIND_OPTIONS)}")
         self._file.ports += [Port(it, "name" if is_by_name else "plain") for it in (port, port + 1)]
-        if is_http and rng.random() < 0.4:
+        if not is_by_name and rng.random() < 0.4:
             files = rng.choice(("crt shop.example.org.pem", "crt {folder}/other.test.pem crt {folder}/certificates/"))
             self._add(f"bind :{port + 2} ssl {files} {rng.choice(_TLS_OPTIONS)}")
             self._file.ports.append(Port(port + 2, "tls"))
@@ -309,6 +347,10 @@ class _Writer:
             self._maybe(0.1, "ignore-persist if TRUE")
         if kind == "http":
             self._maybe(0.2, "timeout server 700ms", "srvtimeout 700")
+            if name.startswith("b") and rng.random() < 0.3:
+                rewrite = f"http-request {rng.choice(_REWRITES)} {rng.choice(('', self._condition()))}"
+                if not any(it.startswith("redirect") for it in self._file.lines):  # it would get the new path
+                    self._add(rewrite)
         self._maybe(0.15, "option allbackups")
         port, options = (servers.HTTPS if kind == "name" else servers.HTTP), []
         lines, check = rng.choice(_CHECKS) if rng.random() < 0.7 and kind != "name" else ("", "")
@@ -321,11 +363,15 @@ class _Writer:
             port, options = servers.HTTPS, ["ssl", rng.choice(trust[: 3 - bool(check)]) if self._verifies else ""]
         elif kind == "tcp" and "connect" not in lines and rng.random() < 0.4:
             options = [rng.choice(("send-proxy", "send-proxy-v2"))]
-        self._add(lines, "default-server inter 1s rise 1 fall 1", "timeout check 5s")
+        self._add(
+            lines, f"default-server inter {rng.choice((500, 1000, 1000, 1000))} rise 1 fall 1", "timeout check 5s"
+        )
         options += [check, rng.choice(_SERVER_OPTIONS) if rng.random() < 0.15 else ""]
         for number in range(rng.choice((1, 2, 2, 3, 4))):
             address = f"127.{1 + self._seed // 250 % 250}.{self._seed % 250}.{len(self._file.backend_of) + 1}"
-            own = rng.choice(("", "", "", "backup", "backup", "weight 2", "weight 0", "disabled", f"id {number + 9}"))
+            own = rng.choice(
+                ("", "", "", "backup", "backup", "weight 2", "weight 0", "disabled", "no-check", f"id {number + 9}")
+            )
             self._add(f"server s{number} {address}:{port} {' '.join(options)} {own if number else ''} cookie s{number}")
             self._file.backend_of[address] = name
             self._file.hashed.update([address] * (is_sticky or balance in ("random", "leastconn")))

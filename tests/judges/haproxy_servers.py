@@ -1,20 +1,33 @@
-"""Servers for every address of loopback, in threads. They tell what they saw; those in `failing` fail their checks."""
+"""Servers for every address of loopback, in threads. They tell what they saw; those in `failing` fail their checks.
+
+They are as choosy as real ones: SMTP refuses a client that talks first, and NAMED a handshake without its name.
+"""
 
 from __future__ import annotations
 
 import json
+import select
 import socket
 import ssl
 import struct
 import threading  # noqa: TID251 -- servers beside clients that block
 import time
+from collections import defaultdict
 from contextlib import suppress
 
 from tests.plugins.proxy_http.authority import Authority
 
-HTTP, HTTP_TOO, HTTPS, HELLO, SMTP, MYSQL, POSTGRES, REDIS, CLOSED = range(8000, 8009)
+HTTP, HTTP_TOO, HTTPS, HELLO, SMTP, MYSQL, POSTGRES, REDIS, NAMED, CLOSED = range(8000, 8010)
 SLOW_SECONDS = 2.0
-SEEN_FIELDS = ("x-one", "x-two", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-port", "x-forwarded-host")
+SEEN_FIELDS = (
+    "x-one",
+    "x-two",
+    "x-real-ip",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-port",
+    "x-forwarded-host",
+)
 
 _GREETING = b"\n8.0.0\0" + bytes(4) + b"12345678\0\xff\xff\x21\2\0\xff\xff\x15" + bytes(10) + b"123456789012\0"
 #: By port: what a server says first, what it answers when it is well, and what when it is not.
@@ -42,19 +55,29 @@ def prepare(folder) -> Authority:
     return authority
 
 
-def start(authority: Authority, failing: set[str]) -> None:
-    """Serve in this network namespace until the process ends."""
-    context = authority.server("inside.example")
+def start(authority: Authority, failing: set[str]) -> dict[str, list[tuple[float, str]]]:
+    """Serve in this network namespace until the process ends. Return the time and bytes of each check, by address."""
+    context, named, checks = authority.server("inside.example"), authority.server("inside.example"), defaultdict(list)
+    named.sni_callback = lambda _, name, __: (
+        None if name == "inside.example" else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+    )
 
     def serve(sock, port):
-        address = sock.getsockname()[0]
+        address, began = sock.getsockname()[0], time.monotonic()
+
+        def note(sent):
+            checks[address].append((began, f"{port} {sent!r}"))
+
         with suppress(OSError, ValueError), sock:
             if port in _DIALOGUES:
-                _converse(sock, *_DIALOGUES[port], is_well=address not in failing)
+                note(_converse(sock, *_DIALOGUES[port], is_well=address not in failing))
             elif port != HELLO or address not in failing:
                 proxied = _read_proxy_header(sock)
-                with context.wrap_socket(sock.dup(), True) if port in (HTTPS, HELLO) else sock as stream:
-                    _answer(stream, address, proxied, failing)
+                if (hello := sock.recv(512, socket.MSG_PEEK)).startswith(b"\x16\3\0"):
+                    note(hello[:11] + hello[15:])  # without its time
+                tls = {HTTPS: context, HELLO: context, NAMED: named}.get(port)
+                with tls.wrap_socket(sock.dup(), True) if tls else sock as stream:
+                    _answer(stream, address, proxied, failing, note)
 
     def accept(listening, port):
         while True:
@@ -64,17 +87,25 @@ def start(authority: Authority, failing: set[str]) -> None:
         threading.Thread(
             target=accept, args=(socket.create_server(("", port), backlog=1024), port), daemon=True
         ).start()
+    return checks
 
 
-def _converse(sock, first, good, bad, *, is_well):
+def _converse(sock, first, good, bad, *, is_well) -> bytes:
+    """Return all that the client has sent."""
+    received = b""
+    if first.startswith(b"220") and select.select([sock], [], [], 0.05)[0]:
+        return b"before the greeting"
     if first and not is_well:
-        return
-    sock.sendall(first)
-    while sock.recv(4096):
-        sock.sendall(good if is_well else bad)
-        if good.startswith((b"R", b"\7")):
-            time.sleep(0.1)  # noqa: TID251 -- a close with unread bytes would reset the answer
-            return
+        return received
+    with suppress(OSError):
+        sock.sendall(first)
+        while data := sock.recv(4096):
+            received += data
+            sock.sendall(good if is_well else bad)
+            if good.startswith((b"R", b"\7")):
+                time.sleep(0.1)  # noqa: TID251 -- a close with unread bytes would reset the answer
+                break
+    return received
 
 
 def _read_proxy_header(sock) -> str:
@@ -89,18 +120,21 @@ def _read_proxy_header(sock) -> str:
     return ""
 
 
-def _answer(stream: socket.socket | ssl.SSLSocket, address: str, proxied: str, failing: set[str]) -> None:
+def _answer(stream: socket.socket | ssl.SSLSocket, address: str, proxied: str, failing: set[str], note) -> None:
     with stream.makefile("rb") as lines:
         while first := lines.readline().decode():
             method, target, _ = first.split()
             fields: dict[str, list[str]] = {}
-            while line := lines.readline().decode().strip():
+            while (line := lines.readline().decode()).strip():
+                first += line
                 fields.setdefault(line.partition(":")[0].lower(), []).append(line.partition(":")[2].strip())
-            is_check = "x-client" not in fields
+            if is_check := "x-client" not in fields:
+                note(first.encode() + lines.read(int(fields.get("content-length", [0])[0])))
             status = _judge_check(method, target, fields, address in failing) if is_check else 200
             time.sleep(SLOW_SECONDS * target.endswith("slow"))  # noqa: TID251
             seen = {name: ", ".join(fields[name]) for name in SEEN_FIELDS if name in fields}
             seen |= {"server": address, "request": f"{method} {target}", "host": fields.get("host"), "proxy": proxied}
+            seen["backend is to close"] = fields.get("connection") == ["close"]
             body = b"sick" if status == 503 else b"well"
             stream.sendall(
                 f"HTTP/1.1 {status} Seen\r\nX-Seen: {json.dumps(seen)}\r\nX-Served: own\r\nSet-Cookie: session=1\r\n"

@@ -1,6 +1,6 @@
 """Lets keepalived judge the import: a pair of keepalived and a pair of kubevip meet the same faults.
 
-After each step both pairs have to have the same holders, and their scripts have to have been told the same.
+After each step both pairs have to have the same holders and routes, and their scripts have to have been told the same.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import time
 from contextlib import ExitStack
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from random import Random
 
@@ -139,19 +139,24 @@ class Judge:
         return [calls[0].rpartition(" ")[0], *calls[1:]] if calls and self._is_starting else calls
 
     def _observe(self, letter):
-        """Return, by seed, the machines that have each address and the calls of each script."""
-        machines = []
+        """Return, by seed, the machines that have each address, their routes, and the calls of each script."""
+        machines, tables = [], []
         for machine in (0, 1):
             with self._network.hosts[f"{letter}{machine}"].entered():
                 machines.append(read_machine())
+                tables.append([it.split() for it in Path("/proc/thread-self/net/route").read_text().splitlines()])
         seen = {}
         for seed in self.seeds:
             addresses = [ip_address(it) for it in self._write(seed, letter, 0).addresses]
             holders = [[at for at, machine in enumerate(machines) if machine.device_of(it)] for it in addresses]
+            networks = [
+                ip_network(it).network_address.packed[::-1].hex().upper() for it in self._write(seed, letter, 0).routes
+            ]
+            routes = [[(row[0], row[2], row[6]) for row in table if row[1] in networks] for table in tables]
             files = sorted(
                 it for end in ("-", "[ab]-") for it in (self._folder / "calls").glob(f"{letter}?-s{seed}{end}*")
             )
-            seen[seed] = holders, {it.name[1:]: self._read_calls(it) for it in files}
+            seen[seed] = holders, routes, {it.name[1:]: self._read_calls(it) for it in files}
         return seen
 
 

@@ -30,6 +30,7 @@ class Written:
 
     lines: list[str] = field(default_factory=list)
     addresses: list[str] = field(default_factory=list)
+    routes: list[str] = field(default_factory=list)
     faults: list[tuple[str, str]] = field(default_factory=list)
 
 
@@ -39,6 +40,7 @@ def write_settings(seed: int) -> str:
         "script_user root",
         "router_id judge",
         *Random(seed).sample(["vrrp_version 3", "v3_checksum_as_v2", ""], 2),
+        "vrrp_startup_delay 1",
     ]
     return "global_defs {\n" + "\n".join(lines) + "\n}\n"
 
@@ -73,6 +75,10 @@ def write(seed: int, slot: int, machine: int, site: Site) -> Written:
         if rng.random() < 0.2:
             file.lines += [f"virtual_ipaddress_excluded {{\n10.77.2.{router} dev e0\n}}"]
             file.addresses.append(f"10.77.2.{router}")
+        if seed % 2:
+            gateway = "dev e0" if seed % 4 == 1 else "via 10.77.0.1 metric 7"
+            file.lines += [f"virtual_routes {{\n10.78.{router}.0/24 {gateway}\n}}"]
+            file.routes.append(f"10.78.{router}.0/24")
         if rng.random() < 0.3 and not is_ipv6:
             own, peer = site.hosts[machine], site.hosts[1 - machine]
             file.lines += [f"unicast_src_ip 10.77.0.{own}\nunicast_peer {{\n10.77.0.{peer}\n}}"]

@@ -14,9 +14,10 @@ from kubevip_lab._network.sandbox import call
 #: The words of keepalived that the import reads, and that the seeded files lack, by the reason.
 JUDGED_ELSEWHERE = {
     "tests/integration/test_pair.py elects together with keepalived": {"use_vmac", "use_ipvlan", "vrrp_strict"},
+    "kubevip sends from the first address of the interface, and the import says so": {"mcast_src_ip"},
     "keepalived hears of processes only in the first network namespace": {"vrrp_track_process", "track_process"},
     "they are about virtual servers, and not about the pair": {
-        *("virtual_server", "virtual_server_group", "lvs_sync_daemon", "lvs_sync_daemon_interface"),
+        *("virtual_server", "virtual_server_group", "lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"),
     },
 }
 

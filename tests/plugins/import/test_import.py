@@ -10,6 +10,7 @@ import pytest
 import yaml
 from tests.users import outside_user_namespace
 
+from kubevip import Kind, Machine
 from kubevip._cli.main import main
 from kubevip.errors import ConfigError
 from kubevip_import._command import convert
@@ -42,11 +43,11 @@ def test_import_prints_the_expected_file(capsys, monkeypatch) -> None:
 
 
 def test_import_fails_and_names_a_line_that_is_lost(tmp_path, capsys) -> None:
-    (tmp_path / "k").write_text(INSTANCE % "virtual_routes {\n10.0.0.0/8 via 192.0.2.1\n}")
+    (tmp_path / "k").write_text(INSTANCE % "virtual_rules {\nfrom 10.0.0.0/8 table 1\n}")
     assert main(["import", str(tmp_path / "k")]) == 1
     printed = capsys.readouterr()
-    assert f"lost: {tmp_path}/k:7: virtual_routes" in printed.err
-    assert f"#     {tmp_path}/k:8: 10.0.0.0/8 via 192.0.2.1\napiVersion" in printed.out
+    assert f"lost: {tmp_path}/k:7: virtual_rules" in printed.err
+    assert f"#     {tmp_path}/k:8: from 10.0.0.0/8 table 1\napiVersion" in printed.out
 
 
 @pytest.mark.parametrize(("text", "message"), [(None, "cannot be read"), ("a: b\n", "no configuration of keepalived")])
@@ -186,7 +187,7 @@ def test_conditional_lines_name_the_members() -> None:
 @pytest.mark.parametrize(
     ("lines", "proxy", "options", "lost"),
     [
-        ("", "tcp", {"balance": "leastConnections"}, []),
+        ("", "nft", {"balance": "roundRobin", "masquerade": False}, []),
         ("persistence_timeout 50", "nft", {"clientAffinity": True, "masquerade": False}, []),
         ("lb_algo lc\nprotocol UDP", "nft", {"balance": "roundRobin", "masquerade": False}, ["lb_algo lc"]),
         ("lb_algo rr\nlb_kind TUN", "nft", {"balance": "roundRobin", "masquerade": True}, ["lb_kind TUN"]),
@@ -213,6 +214,68 @@ def test_missing_brace_costs_no_instance() -> None:
     assert [*run((INSTANCE % "")[:-2] + second + "}")[0]["groups"]] == ["web", "db"]
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "global_defs {\nfrobnicate 1\n}\n" + INSTANCE % "",
+        "global_defs {\numask 077\n}\n" + INSTANCE % "",
+        INSTANCE % "frobnicate_delay 1",
+        INSTANCE % "virtual_ipaddress {\n192.0.2.76 peer 192.0.2.77\n}",
+        INSTANCE % "virtual_routes {\n10.0.0.0/8 via 192.0.2.1 or 192.0.2.2\n}",
+        INSTANCE % "virtual_routes {\n10.0.0.0/8 via 192.0.2.1 table office\n}",
+        INSTANCE % "virtual_routes {\n10.0.0.0/8 via ::1\n}",
+        TRACKED % ("/etc/check.sh", "user postgres"),
+    ],
+)
+def test_line_of_keepalived_is_lost_unless_known_as_harmless(text) -> None:
+    assert len(run(text)[1]) == 1
+
+
+def test_startup_delay_and_virtual_routes_are_kept() -> None:
+    lines = "src 192.0.2.75 to 10.0.0.0/8 gw 192.0.2.1 table 7\ndefault dev eth1 metric 5\nblackhole 2001:db8::/32"
+    config, lost = run("global_defs {\nvrrp_startup_delay 5.5\n}\n" + INSTANCE % f"virtual_routes {{\n{lines}\n}}")
+    assert (config["elections"]["web"]["startupDelay"], lost) == ("5500ms", [])
+    assert config["virtualIPs"][0]["announce"][2]["virtual-routes"]["routes"] == [
+        {"to": "10.0.0.0/8", "via": "192.0.2.1", "source": "192.0.2.75", "table": 7},
+        {"to": "0.0.0.0/0", "interface": "eth1", "metric": 5},
+        {"to": "2001:db8::/32", "type": "blackhole"},
+    ]
+    assert "/sys/class/net/eth1/carrier" in config["groups"]["web"]["healthCheck"][0]["command"]
+
+
+def test_check_of_a_real_server_asks_as_keepalived_does() -> None:
+    servers = "real_server 192.0.2.81 80 {\nHTTP_GET {\nurl {\npath /z\n}\n}\n}\nreal_server 192.0.2.82 80 {\n}"
+    config, lost = run(INSTANCE % "" + f"virtual_server 192.0.2.75 80 {{\n{servers}\n}}")
+    (balancer,) = config["loadBalancers"]
+    assert ([it.get("check") for it in balancer["backends"]], lost) == ([None, False], [])
+    assert [balancer["healthCheck"][key] for key in ("send", "status", "interval", "retryInterval")] == [
+        "GET /z HTTP/1.0\r\nUser-Agent: KeepAliveClient\r\nHost: ${backend}\r\n\r\n",
+        "200-299",
+        "60s",
+        "3s",
+    ]
+
+
+@pytest.mark.parametrize("fault", ["script", "address", "subnet", "extras"])
+def test_exit_status_does_not_depend_on_the_machine(tmp_path, capsys, monkeypatch, fault) -> None:
+    (script := tmp_path / "check").write_text("#!/bin/sh\n")
+    script.chmod(0o777)
+    direct = "virtual_server 192.0.2.75 80 {\nlb_kind DR\nreal_server 203.0.113.81 80 {\n}\n}" * (fault == "subnet")
+    (tmp_path / "k").write_text(TRACKED % (script if fault == "script" else "/no/check", "") + direct)
+    if fault == "address":
+        monkeypatch.setattr(Machine, "is_own", lambda *_: True)
+    if fault == "extras":
+        monkeypatch.setattr("kubevip_import._command.installed_providers", lambda: {kind: {} for kind in Kind})
+    assert main(["import", str(tmp_path / "k")]) == 0
+    assert "this machine" in capsys.readouterr().err
+
+
+def test_import_fails_when_no_machine_would_accept_the_result(tmp_path, capsys) -> None:
+    (tmp_path / "k").write_text(INSTANCE % "" + "virtual_server 192.0.2.75 80 {\nreal_server 192.0.2.75 80 {\n}\n}")
+    assert main(["import", str(tmp_path / "k")]) == 1
+    assert "`kubevip check` refuses line" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("text", ["include k\n" * 50, "$A=${A}${A}x\ninclude $A\n", "include missing.conf\n"])
 def test_endless_or_missing_include_is_lost(tmp_path, text) -> None:
     (tmp_path / "k").write_text(text)
@@ -225,9 +288,23 @@ def test_endless_or_missing_include_is_lost(tmp_path, text) -> None:
         ("option httpchk", "", None),
         ("", "check port 8008 inter 500", {"type": "tcp", "port": 8008, "interval": "500ms", "timeout": "500ms"}),
         ("option httpchk GET /z\nhttp-check expect status 200", "check check-ssl", {"type": "https", "status": 200}),
-        ("option httpchk\nhttp-check send meth GET uri /z hdr Host a.b", "check", {"path": "/z", "host": "a.b"}),
-        ("option httpchk GET /z\noption ssl-hello-chk", "check", {"type": "tls", "path": None}),
-        ("option redis-check", "check", {"send": "PING\r\n", "expect": "+PONG"}),
+        ("option httpchk", "check", {"send": "OPTIONS / HTTP/1.0\r\n\r\n", "status": None}),
+        (
+            "option httpchk\nhttp-check send meth PUT uri /z ver HTTP/1.1 hdr Host a.b body x",
+            "check",
+            {"send": "PUT /z HTTP/1.1\r\nhost: a.b\r\ncontent-length: 1\r\nconnection: close\r\n\r\nx"},
+        ),
+        ("option httpchk\nhttp-check expect ! rstatus ^5", "check", {"status": "200-499"}),
+        ("option httpchk GET /z\noption ssl-hello-chk", "check", {"type": "tcp", "path": None}),
+        ("timeout check 10s\ntimeout connect 10s", "check inter 1s", {"connectTimeout": "1s", "timeout": "10s"}),
+        ("timeout check 10s\ntimeout connect 1s", "check", {"connectTimeout": "1s", "retryInterval": "2s"}),
+        ("", "check fastinter 500 downinter 9s", {"retryInterval": "500ms", "downInterval": "9s"}),
+        (
+            "option tcp-check\ntcp-check send a\ntcp-check expect string b\n"
+            "tcp-check expect rstring ^c\ntcp-check send d",
+            "check",
+            {"send": "a", "expect": "b", "then": [{"expectPattern": "^c"}, {"send": "d"}]},
+        ),
     ],
 )
 def test_server_gets_the_check_that_haproxy_runs(lines, options, check) -> None:
@@ -236,12 +313,56 @@ def test_server_gets_the_check_that_haproxy_runs(lines, options, check) -> None:
     assert (found and {key: found.get(key) for key in check}, lost) == (check, [])
 
 
-@pytest.mark.parametrize("option", ["mysql-check user kubevip", "pgsql-check user postgres"])
-def test_database_checks_are_the_recipes_of_the_manual(option) -> None:
-    manual = re.sub(r'[\s"]', "", (FILES.parents[3] / "docs/load-balancing.md").read_text())
-    check = run(LISTEN % (f"option {option}", "check"))[0]["loadBalancers"][0]["healthCheck"]
-    assert check["sendHex"] in manual
-    assert f"expectHex:{check['expectHex']}" in manual
+def test_server_without_a_check_stays_beside_checked_ones() -> None:
+    config, lost = run(LISTEN % ("", "") + "server s2 192.0.2.82:80 check")
+    (balancer,) = config["loadBalancers"]
+    assert ([it.get("check") for it in balancer["backends"]], "healthCheck" in balancer, lost) == (
+        [False, None],
+        True,
+        [],
+    )
+
+
+@pytest.mark.parametrize(
+    ("lines", "keys"),
+    [
+        ("option http-server-close", {"reuseConnections": False, "keepAliveTimeout": None}),
+        ("option forceclose", {"reuseConnections": False, "keepAliveTimeout": "0s"}),
+        ("option httpclose\noption http-keep-alive", {"reuseConnections": None, "keepAliveTimeout": None}),
+        ("option http-server-close\nno option http-server-close", {"reuseConnections": None}),
+        ("timeout http-keep-alive 2s", {"keepAliveTimeout": "2s"}),
+        ("option forwardfor header X-Real-IP", {"requestHeaders": {"clientAddress": ["X-Real-IP"]}}),
+        ("http-request set-header X-Real-IP %[src]", {"trustedProxies": None}),
+    ],
+)
+def test_line_for_http_becomes_its_key(lines, keys) -> None:
+    config, lost = run(LISTEN % (f"mode http\n{lines}", ""))
+    assert ({key: config["loadBalancers"][0]["http"].get(key) for key in keys}, lost) == (keys, [])
+
+
+@pytest.mark.parametrize(
+    ("line", "pattern", "to"),
+    [
+        (r"reqrep ^([^\ :]*)\ /static/(.*) \1\ /\2", "^/static/(.*)", r"/\1"),
+        (r"reqrep ^([^\ ]*\ /)api[/]?(.*) \1v2/\2", "^/api[/]?(.*)", r"/v2/\1"),
+        ("http-request set-path %[path,regsub(^/api/,/)]", "^/api/(.*)", r"/\1"),
+    ],
+)
+def test_rewrite_becomes_a_route(line, pattern, to) -> None:
+    config, lost = run(LISTEN % (f"mode http\n{line}", ""))
+    (route,) = config["loadBalancers"][0]["http"]["routes"]
+    assert (route["rewritePath"], lost) == ([{"pattern": pattern, "to": to}], [])
+
+
+def test_rule_that_tests_a_rewritten_path_is_lost() -> None:
+    rule = "http-request deny if { path_beg /admin }"
+    assert run(LISTEN % (f"mode http\nhttp-request set-path /x%[path]\n{rule}", ""))[1] == [rule]
+
+
+@pytest.mark.parametrize(("options", "is_lost"), [("", False), ("init-addr none", True)])
+def test_name_that_only_haproxys_resolvers_may_know_is_lost(options, is_lost) -> None:
+    text = f"resolvers d\nnameserver a 10.0.0.2:8600\nlisten a\nbind :80\nserver s web.consul:80 resolvers d {options}"
+    assert bool(run(text)[1]) == is_lost
 
 
 def test_tcp_is_routed_by_server_name() -> None:
@@ -260,7 +381,6 @@ def test_tcp_is_routed_by_server_name() -> None:
     "line",
     [
         "bind /run/shop.sock",
-        "bind :443 ssl crt /etc/site.pem",
         "bind :82 accept-proxy",
         "bind :443 ssl",
         "use_backend shop if !{ path_beg /x }",
@@ -268,7 +388,13 @@ def test_tcp_is_routed_by_server_name() -> None:
         "http-request deny if { path_beg /admin }",
         "server s2 192.0.2.82:<NodePort>",
         "server s2 192.0.2.82:80 agent-check",
-        "server s2 192.0.2.82:80 check",
+        "server s2 192.0.2.82:80 minconn 5",
+        "http-check disable-on-404",
+        "tcp-check send-lf %[date]",
+        "timeout frobnicate 5s",
+        "stats frobnicate",
+        "compression algo gzip",
+        "mode health",
         "balance uri",
         "monitor-uri /up",
         "timeout connect soon",
@@ -284,8 +410,7 @@ def test_line_of_haproxy_is_lost_and_not_guessed_at(line) -> None:
     "line",
     [
         "stats auth admin:hunter2",
-        "option httpchk GET / HTTP/1.1\\r\\nAuthorization:\\ Basic\\ hunter2",
-        "option httpchk\nhttp-check send hdr Authorization hunter2",
+        "http-check send hdr Authorization hunter2",
         "tcp-check send AUTH\\ hunter2",
         "userlist staff\nuser bob insecure-password hunter2",
     ],
@@ -310,7 +435,12 @@ def test_second_backup_waits_for_the_first() -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "http-request deny if { path_reg ^/admin }",
+        "http-request deny if { path_reg ^/[[:digit:]] }",
+        "http-request replace-uri (.*) /x",
+        "http-request set-path /%[hdr(host)]",
+        "http-request set-header Connection close",
+        "use_backend shop if { method CONNECT }",
+        "http-request deny unless { method GET CONNECT }",
         "http-request deny if { url_sub key= }",
         "http-request deny if { path_beg /a%20b }",
         "http-request deny if { src office.example }",
@@ -320,13 +450,13 @@ def test_second_backup_waits_for_the_first() -> None:
         "http-request auth",
         "stick match dst",
         "http-request set-header X-Two b if { path / }",
-        "http-request set-header X-Real-IP %[src]",
+        "http-request set-header X-Real-Port %[src_port]",
         "http-request set-header X-Two ${HOME}",
         "http-request deny if { hdr(host) $DOMAIN }",
         "http-request redirect location https://%[hdr(host)]/",
         "http-response set-header X-Two b if { status 404 }",
         "tcp-request content reject if { path / }",
-        "option forwardfor header X-Real-IP",
+        "option forwardfor header X-Real-IP if-none",
         "errorloc 503 https://sorry.example",
         "stick on src table other",
         "bind :443 ssl crt /etc/site.pem ssl-min-ver TLSv1.0",
@@ -337,7 +467,17 @@ def test_line_for_http_is_lost_where_kubevip_would_act_otherwise(line) -> None:
     assert set(run(LISTEN % ("mode http\nhttp-request set-header X-One a", "") + line)[1]) == {line}
 
 
-@pytest.mark.parametrize("line", ["setenv PORT 80", "h1-case-adjust host HOST", "tune.http.maxhdr 500", ".if 0"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "setenv PORT 80",
+        "h1-case-adjust host HOST",
+        "tune.http.maxhdr 500",
+        ".if 0",
+        "tune.frobnicate 1",
+        "maxconnrate 10",
+    ],
+)
 def test_global_line_that_is_not_about_the_process_is_lost(line) -> None:
     assert run(f"global\n{line}\n" + LISTEN % ("", ""))[1] == [line]
 

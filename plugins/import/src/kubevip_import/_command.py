@@ -8,28 +8,34 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip.cli import Options, survey
+from attrs import evolve
+
+from kubevip import Kind, Severity
+from kubevip.cli import Options, installed_providers, survey
 from kubevip.errors import ConfigError
 from kubevip_import._draft import Draft, Fate
 from kubevip_import._files import file_error, read_file
 from kubevip_import._haproxy.format import HAPROXY
 from kubevip_import._keepalived.format import KEEPALIVED
 from kubevip_import._metallb import convert_metallb, is_metallb
-from kubevip_import._writing import summarize, write_draft
+from kubevip_import._writing import list_providers, summarize, write_draft
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
+    from kubevip import Problem
+    from kubevip.cli import Survey
     from kubevip_import._draft import Format
     from kubevip_import._files import File
 
 #: In the order of conversion: a later format may refer to the virtual IPs of an earlier one.
 FORMATS = (KEEPALIVED, HAPROXY)
-_FILE_KEYS = frozenset({"certificates", "certificateFolder", "caFile", "clientCaFile"})
 
 
 def run_import(arguments: Sequence[str]) -> int:
     """Print the configuration, and a summary to stderr; return 1 if a line is lost or `check` refuses the result.
+
+    Errors that `check` finds only on this machine are printed, and do not change the exit status.
 
     :raises ConfigError: when a file cannot be read, or is of no known format.
     """
@@ -42,9 +48,11 @@ def run_import(arguments: Sequence[str]) -> int:
     draft = convert(files)
     text = write_draft(draft)
     sys.stdout.write(text)
-    errors, missing = _check(text)
+    has_plugins = _are_plugins_installed(draft)
+    errors, local = _check(text) if has_plugins else ([], [])
     lines = [*summarize(draft), *(f"`kubevip check` refuses {error}" for error in errors)]
-    lines += [f"not on this machine, but needed on each node: {it}" for it in missing]
+    lines += [f"on this machine only; see to it on each node: {it}" for it in local]
+    lines += [] if has_plugins else ["this machine lacks extras that the result needs; run `kubevip check` on a node"]
     sys.stdout.flush()
     sys.stderr.writelines(f"{line}\n" for line in lines)
     return int(bool(errors) or any(remark.fate is Fate.LOST for remark in draft.remarks))
@@ -78,16 +86,37 @@ def _recognize(file: File) -> Format:
     raise file_error(file.name, message)
 
 
+def _are_plugins_installed(draft: Draft) -> bool:
+    installed = installed_providers()
+    return all(name in installed[kind] for kind, name in list_providers(draft))
+
+
 def _check(text: str) -> tuple[list[str], list[str]]:
-    """Return the errors that `kubevip check` finds in a configuration, and apart those about files that it names."""
+    """Return the errors that `kubevip check` finds in a configuration, and apart those that are about this machine."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "config.yaml")
         path.write_text(text, encoding="utf-8")
         try:
-            errors = survey(Options(config=path), is_about_file=True).errors
+            result = survey(Options(config=path), is_about_file=True)
         except ConfigError as error:
-            errors = error.problems
-    found: tuple[list[str], list[str]] = [], []
-    for problem in errors:
-        found[not _FILE_KEYS.isdisjoint(problem.place.path)].append(f"line {problem.place.line}: {problem.message}")
-    return found
+            return _show(error.problems), []
+    if result.is_refused:
+        return _show(result.errors), []
+    everywhere = _list_problems_elsewhere(result)
+    local = [it for it in result.errors if it.message not in everywhere]
+    return _show(it for it in result.errors if it not in local), _show(local)
+
+
+def _list_problems_elsewhere(result: Survey) -> set[str]:
+    """Return the errors that proxies and elections find on any machine. Other providers judge only the machine."""
+    messages: set[str] = set()
+    for answer in result.answers:
+        describe = answer.instance.provider.describe
+        if describe is not None and answer.instance.kind in (Kind.PROXY, Kind.ELECTION):
+            problems = describe(answer.instance.config, evolve(answer.outlook, asker="elsewhere")).problems
+            messages.update(it.message for it in problems if it.severity is Severity.ERROR)
+    return messages
+
+
+def _show(problems: Iterable[Problem]) -> list[str]:
+    return [f"line {it.place.line}: {it.message}" for it in problems]

@@ -85,18 +85,15 @@ class Draft:
         """Drop lines whose loss clients, backends or scripts would notice."""
         self.drop(Fate.LOST, block, reason)
 
-    def drop_the_rest(self, block: Statement, reasons: Mapping[str, str], otherwise: str = "") -> None:
+    def drop_the_rest(self, block: Statement, harmless: Mapping[str, Sequence[str]]) -> None:
         """Remark on every line inside a block that no reader has handled.
 
-        :param reasons: why a line is left out, by a pattern for its first words.
-        :param otherwise: the same for all other lines; empty: they are lost.
+        :param harmless: the first words of the lines that are left out, by the reason. All other lines are lost.
         """
         for statement in block.children:
             if statement.is_handled:
-                self.drop_the_rest(statement, reasons, otherwise)
-                continue
-            text = " ".join(statement.words)
-            if reason := next((why for start, why in reasons.items() if re.match(f"({start})( |$)", text)), otherwise):
+                self.drop_the_rest(statement, harmless)
+            elif reason := next((why for why, phrases in harmless.items() if statement.begins(*phrases)), ""):
                 self.drop(Fate.LEFT_OUT, statement, reason)
             else:
                 self.lose(statement, "kubevip has nothing like it, or does not know the word")
@@ -167,6 +164,11 @@ def write_pace(interval: float, timeout: float | None, *, rise: int, fall: int) 
     interval = min(max(interval, 0.1), 3600)
     timeout = min(max(timeout or interval, 0.01), 3600)
     return {"interval": write_duration(interval), "timeout": write_duration(timeout), "rise": rise, "fall": fall}
+
+
+def write_wait(seconds: float | None, min_seconds: float = 0.1) -> str | None:
+    """Write a pause or a timeout of a health check, within kubevip's limits; None stays None."""
+    return None if seconds is None else write_duration(min(max(seconds, min_seconds), 3600))
 
 
 def without_empty(section: Section) -> Section:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import yaml
 
+from kubevip import Kind
 from kubevip.cli import needs_quotes
 from kubevip.status import printable
 from kubevip_import._draft import Fate
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 _WIDTH = 120
 _KEYS = ("elections", "groups", "virtualIPs", "loadBalancers", "observers")
 _LISTS = {"virtualIPs": "virtual IP", "loadBalancers": "load balancer"}
-_EXTRAS = {"exec": "exec", "process": "checks", "vrrp": "vrrp"}  # by the type of a section
+_EXTRAS = {"process": "checks"}  # by provider, where the names differ
 _MOST_SUMMED = 10  # reasons for lost lines
 
 
@@ -64,12 +65,21 @@ def summarize(draft: Draft) -> list[str]:
     return [printable(line) for line in (*lines, *draft.advice)]
 
 
+def list_providers(draft: Draft) -> set[tuple[Kind, str]]:
+    """Return the kind and the name of each provider that the configuration uses."""
+    sections = draft.sections
+    checks = [check for it in sections["groups"].values() for check in it.get("healthCheck", ())]
+    return {
+        *((Kind.ANNOUNCER, "arp") for _ in sections["virtualIPs"]),
+        *((Kind.ELECTION, it["type"]) for it in sections["elections"].values()),
+        *((Kind.OBSERVER, it["type"]) for it in sections["observers"].values()),
+        *((Kind.CHECK, it["type"]) for it in checks),
+        *((Kind.PROXY, it.get("proxy") or it["type"]) for it in sections["loadBalancers"].values()),
+    }
+
+
 def _list_extras(draft: Draft) -> list[str]:
-    extras = {"arp"} if draft.sections["virtualIPs"] else set[str]()
-    checks = [check for it in draft.sections["groups"].values() for check in it.get("healthCheck", ())]
-    for section in (*draft.sections["elections"].values(), *draft.sections["observers"].values(), *checks):
-        extras.add(_EXTRAS[section["type"]])
-    extras.update(it.get("proxy") or it["type"] for it in draft.sections["loadBalancers"].values())
+    extras = {_EXTRAS.get(name, name) for _, name in list_providers(draft)}
     return [f"It needs kubevip[{','.join(sorted(extras))}]."] if extras else []
 
 

@@ -43,10 +43,10 @@ loadBalancers:
   port: 53
   bindTo: [gate-198.51.100.1]
   backends:
-  - {address: 198.51.100.9, port: 53, backup: true}
+  - {address: 198.51.100.9, port: 53, backup: true, check: false}
   - {address: 198.51.100.11, port: 53, weight: 256}
   - {address: 198.51.100.12, port: 53, weight: 128}
-  healthCheck: {type: tcp, port: 8053, interval: 5s, timeout: 2s, rise: 1, fall: 2}
+  healthCheck: {type: tcp, port: 8053, interval: 5s, timeout: 2s, rise: 1, fall: 2, connectTimeout: 2s, retryInterval: 1s}
   nft: {balance: roundRobin, masquerade: false}
 - name: site-80
   type: http
@@ -67,7 +67,8 @@ loadBalancers:
   - {address: 198.51.100.31, port: 9000}
   - {address: 198.51.100.21, port: 8080, weight: 2}
   - {address: web2.example.org, port: 8080, backup: true}
-  healthCheck: {type: http, method: HEAD, path: /ping, host: www.example.org, interval: 2s, timeout: 2s, rise: 2, fall: 3}
+  healthCheck: {type: http, send: "HEAD /ping HTTP/1.1\r\nhost: www.example.org\r\nconnection: close\r\n\r\n", interval: 2s,
+    timeout: 2s, rise: 2, fall: 3, retryInterval: 2s}
   http:
     balance: leastConnections
     connectTimeout: 5s
@@ -75,12 +76,12 @@ loadBalancers:
     responseTimeout: 30s
     responseHeaders:
       set: {X-Frame-Options: DENY}
-    headerTimeout: 60s
-    requestTimeout: 60s
-    trustedProxies: [0.0.0.0/0, '::/0']
     tls:
       certificates:
       - {certFile: /etc/ssl/site.pem}
+    headerTimeout: 60s
+    requestTimeout: 60s
+    trustedProxies: [0.0.0.0/0, '::/0']
     routeOrder: written
     routes:
     - name: api
@@ -100,7 +101,7 @@ loadBalancers:
   backends:
   - {address: 198.51.100.41, port: 6379}
   healthCheck: {type: tcp, send: "info replication\r\n", expect: 'role:master', closeConnections: true, interval: 1s, timeout: 1s,
-    rise: 2, fall: 3}
+    rise: 2, fall: 3, retryInterval: 1s}
   tcp:
     sourceRanges: [198.51.100.0/24]
     backendLimit: {connections: 100, waiting: 1000000, timeout: 5s}

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kubevip.errors import ConfigError
 from kubevip_import._draft import Fate, without_empty
 from kubevip_import._files import read_file
-from kubevip_import._haproxy.conditions import UntestableError
+from kubevip_import._haproxy.syntax import UntestableError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

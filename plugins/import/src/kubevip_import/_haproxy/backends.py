@@ -14,7 +14,7 @@ from kubevip_import._haproxy.syntax import read_options, read_seconds, read_time
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from kubevip_import._draft import Draft, Section
     from kubevip_import._haproxy.proxies import Proxy
@@ -25,16 +25,17 @@ SERVER_OPTIONS = {
     **dict.fromkeys(("weight", "port", "inter", "rise", "fall", "maxconn", "maxqueue", "slowstart", "verify"), 1),
     **dict.fromkeys(("ca-file", "verifyhost", "on-marked-down", "cookie", "id", "init-addr", "resolve-prefer"), 1),
     "resolvers": 1,
+    "check-sni": 1,
     "downinter": 1,
     "fastinter": 1,
     "minconn": 1,
     "tfo": 0,
 }
 BALANCES = {"roundrobin": None, "static-rr": None, "source": None, "random": None, "leastconn": "leastConnections"}
-_CHANGED = {
-    **{word: f"kubevip has no {word}" for word in ("downinter", "fastinter", "minconn")},
-    "resolvers": "kubevip asks this machine's name servers",
-}
+_MODES = ("http-keep-alive", "http-server-close", "httpclose")
+#: The options of `ssl-default-server-options` that change nothing for a server that speaks TLS 1.2 or 1.3.
+_USUAL_TLS = {"no-sslv3", "no-tlsv10", "no-tlsv11", "no-tls-tickets", "ssl-min-ver", "TLSv1.2"}
+_LOCAL_RESOLVERS = {"127.0.0.11", "127.0.0.53"}  # of Docker and of systemd-resolved
 _HOST_NAME = re.compile(r"(?:\w[\w-]{0,62}\.){0,16}[A-Za-z_][\w-]{0,62}\.?", re.ASCII)
 
 
@@ -49,18 +50,25 @@ class Pool:
 def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, draft: Draft) -> Pool:
     """Return the servers of a backend, for clients that come to `port`. `settings` has the lines of `global`."""
     is_http = frontend.is_http or backend.is_http
+    resolvers = settings.take("resolvers")
     servers: dict[str, Section] = {}
     first: Section = {}
+    check: Section | None = None
+    unchecked: list[str] = []
     cookies: list[str] = []
     for server in _list_servers(backend, settings, draft):
         if (endpoint := _read_endpoint(server, port)) is None or (server.last("ssl") and not is_http):
             _lose(server, "only HTTP is encrypted to servers" if endpoint else "expected a host and a port", draft)
             continue
         host, own_port = endpoint
+        if parse_address(host) is None and _needs_own_resolvers(server, resolvers):
+            _lose(server, "kubevip asks this machine's name servers; see that they know this name", draft)
         keys = _read_server_keys(backend.settings, server, own_port, draft, is_http=is_http)
+        own_check = keys.pop("healthCheck")
+        check = check or own_check
         if not servers:
             first = keys
-        elif keys != first:
+        if keys != first or own_check not in (None, check):
             _lose(server, "all servers get the check and the limits of the first one", draft)
         name = f"[{host}]:{own_port}" if ":" in host else f"{host}:{own_port}"
         weight = 0 if server.last("disabled") else draft.read_integer(server.last("weight"), 0, 256)
@@ -71,13 +79,48 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
         is_backup = server.last("backup") is not None
         servers[name] = without_empty({**place, "weight": None if weight == 1 else weight, "backup": is_backup})
         cookies.append(server.value("cookie"))
+        unchecked += [] if own_check else [name]
+        if server.last("ssl", "check-ssl"):
+            _read_tls_defaults(settings, draft)
+    for name in unchecked if check else ():
+        servers[name]["check"] = False
     keys = first | _read_balance(backend.settings, draft) | _read_limits(frontend, backend, draft)
+    keys["healthCheck"] = check
     if sum("backup" in it for it in servers.values()) > 1:
         keys["backups"] = "all" if backend.settings.last("option allbackups") else "first"
     keys["cookieAffinity"] = is_http and _read_cookie(backend.settings, cookies, draft)
     for line in [] if keys["clientAffinity"] or keys["cookieAffinity"] else backend.settings.take("ignore-persist"):
         draft.remark(Fate.LEFT_OUT, line, "no client is bound to a server here")
-    return Pool(servers=servers, keys=without_empty(keys))
+    reuse = {"reuseConnections": False} if is_http and not _reuses_connections(frontend, backend, draft) else {}
+    return Pool(servers=servers, keys=without_empty(keys) | reuse)
+
+
+def read_connection_mode(proxy: Statement) -> str:
+    """Return the option that decides whether a proxy keeps its connections of HTTP; each replaces the earlier ones."""
+    mode = "http-keep-alive"
+    for line in proxy.take(*(f"{start} {it}" for start in ("option", "no option") for it in _MODES)):
+        if line.begins("option"):
+            mode = line.word(1)
+        elif line.word(2) == mode:
+            mode = "http-keep-alive"
+    return mode
+
+
+def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
+    modes = {read_connection_mode(it.settings) for it in (frontend, backend)}
+    if (line := backend.settings.last("http-reuse")) and line.word(1) == "never":
+        draft.remark(Fate.CHANGED, line, "each request gets a new connection, so no two clients share one")
+        return False
+    return modes == {"http-keep-alive"}
+
+
+def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
+    """Remark on the lines of `global` that apply to a server that is reached by TLS."""
+    for line in settings.take("ssl-default-server-ciphers", "ssl-default-server-ciphersuites"):
+        draft.remark(Fate.CHANGED, line, "servers are offered Python's ciphers, which all have forward secrecy")
+    for line in settings.take("ssl-default-server-options"):
+        if not _USUAL_TLS.issuperset(line.words[1:]):
+            draft.lose(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
 
 
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
@@ -88,9 +131,7 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
         line.is_handled = True
         server = read_options(line, 3 if line.word(0) == "server" else 1, SERVER_OPTIONS)
         for option in server.children:
-            if option.word(0) in _CHANGED:
-                draft.remark(Fate.CHANGED, line, _CHANGED[option.word(0)])
-            elif option.word(0) not in SERVER_OPTIONS:
+            if option.word(0) not in SERVER_OPTIONS:
                 draft.remark(Fate.LOST, line, "kubevip lacks one of these options; the server is kept without it")
             elif option.word(0) == "ca-file":
                 option.words = (
@@ -102,6 +143,14 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
             yield server
         else:
             defaults = server.children
+
+
+def _needs_own_resolvers(server: Statement, resolvers: Sequence[Statement]) -> bool:
+    """Return whether the machine's name servers may not know a server. Without `init-addr` HAProxy needs them, too."""
+    own = [line for it in resolvers if it.word(1) == server.value("resolvers") for line in it.children]
+    addresses = {it.word(2).removesuffix(":53") for it in own if it.begins("nameserver")}
+    methods = set(server.value("init-addr").split(","))
+    return not addresses <= _LOCAL_RESOLVERS and not methods <= {"", "last", "libc"}
 
 
 def _lose(server: Statement, reason: str, draft: Draft) -> None:
@@ -130,6 +179,8 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
         waiting = draft.read_integer(server.last("maxqueue"), 0, 10**6) or 10**6
         timeout = write_duration(read_timeout(backend, ("queue", "connect"), draft))
         keys["backendLimit"] = {"connections": connections, "waiting": waiting, "timeout": timeout}
+    if server.value("minconn") not in ("", "0", server.value("maxconn")):
+        _lose(server, "kubevip has no minconn, so the server may get `maxconn` connections at any load", draft)
     if seconds := read_seconds(server.last("slowstart"), draft):
         keys["slowStart"] = write_duration(seconds)
     if (header := server.last("send-proxy", "send-proxy-v2")) and is_http:

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from kubevip_import._draft import Fate, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import Answers
-from kubevip_import._haproxy.backends import Pool, read_pool
+from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_pool
 from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
 from kubevip_import._haproxy.syntax import read_timeout
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _ROUTE_KEYS = {
     "http": {
         *("healthCheck", "backendTls", "cookieAffinity", "connectTimeout", "responseTimeout", "idleTimeout"),
-        *("balance", "clientAffinity", "requestHeaders", "responseHeaders"),
+        *("balance", "clientAffinity", "reuseConnections", "requestHeaders", "responseHeaders"),
     },
     "tcp": {"healthCheck"},
 }
@@ -49,15 +49,19 @@ class Balancer:
         pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
         routes = self._choose_reachable(routes, pools)
         pools = {it.backend: pools[it.backend] for it in routes if it.backend}
+        if self._type == "tcp":
+            pools = _exempt_unchecked(pools)
         rejected = self._read_rejected(routes, [*pools])
-        if rejected and not (allowed := list_allowed(rejected)):
+        allowed = list_allowed(rejected) if rejected else []
+        if rejected and not allowed:
             self._draft.remark(Fate.CHANGED, self._bind.line, "this port lets nobody in, so it is left out")
             return None
         shared, own = self._share_keys(pools)
         keys = {
-            "sourceRanges": allowed if rejected else None,
+            "sourceRanges": allowed,
             "maxConnections": self._read_most_connections(),
             **shared,
+            "tls": self._bind.tls,
         }
         if self._type == "tcp" and not pools:
             self._draft.remark(Fate.CHANGED, self._bind.line, "no server gets its clients; kubevip answers with a 503")
@@ -68,7 +72,7 @@ class Balancer:
             keys |= self._write_http(routes, pools, own, has_sources=bool(rejected))
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.places}
         balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
-        return without_empty(balancer | {self._type: without_empty(keys)})
+        return without_empty(balancer | {self._type: _write_keys(keys)})
 
     def _choose_reachable(self, routes: list[Route], pools: Mapping[Proxy, Pool]) -> list[Route]:
         """Return the routes that lead somewhere.
@@ -130,6 +134,8 @@ class Balancer:
             if key in _ROUTE_KEYS[self._type] and any(it != last for it in values.values()):
                 for backend, value in values.items():
                     own[backend][key] = value
+                if self._type == "tcp":  # its last backend may be the default, which has no route
+                    shared[key] = last
                 continue
             shared[key] = last
             for backend in (backend for backend, value in values.items() if value != last):
@@ -154,12 +160,13 @@ class Balancer:
         written = [
             {"name": _name_of(route), "when": [it.write() for it in route.tests], "answer": route.answer}
             | ({"backends": [*pools[route.backend].servers], **own[route.backend]} if route.backend else {})
+            | {"rewritePath": [*route.rewrites]}
             for route in routes
         ]
         answers = Answers([frontend, *[*pools][-1:]], draft)
         if not routes or routes[-1].tests:
             written.append({"name": "no backend", "answer": Answers([frontend], draft).read_error(503)})
-        elif routes[-1].backend and all(it.answer for it in routes[:-1]):
+        elif routes[-1].backend and not routes[-1].rewrites and all(it.answer for it in routes[:-1]):
             written.pop()  # requests that take no route go to the backends that no route names
         has_sources |= any(it.keys.get("clientAffinity") for it in pools.values())
         has_sources |= any(it.of == "source" for route in routes for it in route.tests)
@@ -167,21 +174,24 @@ class Balancer:
         return {
             "headerTimeout": write_duration(read_timeout(frontend.settings, ("http-request", "client"), draft)),
             "requestTimeout": write_duration(read_timeout(frontend.settings, ("client",), draft)),
+            "keepAliveTimeout": self._read_keep_alive(),
             "maxHeaderBytes": min(largest, 1 << 20) if largest > 32768 else None,
             "trustedProxies": self._read_trusted([frontend, *pools], has_sources=has_sources),
-            "tls": self._bind.tls,
             "errorPages": answers.read_pages(),
             "routeOrder": written and "written",
-            "routes": [without_empty(it) for it in written],
+            "routes": [_write_keys(it) for it in written],
         }
+
+    def _read_keep_alive(self) -> str | None:
+        settings, draft = self._frontend.settings, self._draft
+        client = read_timeout(settings, ("client",), draft)
+        seconds = read_timeout(settings, ("http-keep-alive", "http-request"), draft)
+        if read_connection_mode(settings) == "httpclose":
+            return "0s"
+        return write_duration(seconds) if seconds < client else None
 
     def _read_trusted(self, proxies: list[Proxy], *, has_sources: bool) -> list[str]:
         """Return `trustedProxies`. HAProxy passes on what any client says of itself, but never believes it."""
-        for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
-            if "header" in line.words and "x-forwarded-for" not in map(str.lower, line.words):
-                self._draft.remark(Fate.LOST, line, "kubevip names the client in X-Forwarded-For alone")
-            else:
-                self._draft.remark(Fate.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
         if proxies[1:] and (has_sources or self._needs_own_fields):
             reason = "kubevip replaces the X-Forwarded fields of clients; name proxies before it in `trustedProxies`"
             self._draft.remark(Fate.CHANGED, self._bind.line, reason)
@@ -200,8 +210,6 @@ class Balancer:
             written += [without_empty({"serverName": name, **keys}) for name in route.tests[0].values]
             if default and pools[default].servers.keys() & pools[route.backend].servers.keys():
                 self._draft.remark(Fate.LOST, route.line, "a server that a route names gets no clients of the default")
-        if default and any(own[default].values()):
-            self._draft.remark(Fate.LOST, default.section, "the default backend of TCP has the check of all others")
         return written
 
     def _list_names(self, route: Route) -> list[str]:
@@ -209,7 +217,8 @@ class Balancer:
         names = [
             ("*" if test.match == "ends" else "") + (it.lower() if test.ignores_case else it) for it in test.values
         ]
-        if not settings.take("tcp-request inspect-delay") or not settings.take("tcp-request content accept"):
+        waits = settings.take("tcp-request inspect-delay") and settings.take("tcp-request content accept")
+        if not waits and not self._bind.tls:
             self._draft.remark(Fate.LOST, route.line, "without `tcp-request content accept`, HAProxy waits for no name")
         if (
             route.tests[1:]
@@ -220,6 +229,22 @@ class Balancer:
             self._draft.remark(Fate.LOST, route.line, "TCP is routed by a server name, or by its end")
             return []
         return names
+
+
+def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
+    """Return the pools with `check: false` for the servers of those that have no check, if another pool has one."""
+    has_checks = any("healthCheck" in it.keys for it in pools.values())
+    return {
+        backend: evolve(pool, servers={name: it | {"check": False} for name, it in pool.servers.items()})
+        if has_checks and "healthCheck" not in pool.keys
+        else pool
+        for backend, pool in pools.items()
+    }
+
+
+def _write_keys(keys: Section) -> Section:
+    """Return the keys that have a value. Among the switches only `reuseConnections` is true by default."""
+    return without_empty(keys) | ({"reuseConnections": False} if keys.get("reuseConnections") is False else {})
 
 
 def _list_covering(name: str) -> list[str]:

@@ -99,17 +99,15 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         return {}
     paths = [posixpath.join(settings.value("crt-base"), it.word(1)) for it in bind.take("crt")]
     folders = [it for it in paths if it.endswith("/") or os.path.isdir(it) or not _may_be_file(it)]
-    if not is_http or not paths or not all(it.startswith("/") for it in paths) or folders not in ([], paths[-1:]):
-        draft.lose(
-            line, "this port is left out: kubevip ends TLS for HTTP, with files and then one folder, by full paths"
-        )
+    if not paths or not all(it.startswith("/") for it in paths) or folders not in ([], paths[-1:]):
+        draft.lose(line, "this port is left out: kubevip takes certificate files and then one directory, by full paths")
         return None
     tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in folders]}
     tls["certificateFolder"] = folders and folders[0]
     if (verify := bind.value("verify")) in ("optional", "required"):
         authorities = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
         tls |= {"clientCaFile": authorities, "clientCertificate": verify}
-    return without_empty(tls | _read_protocol(bind, line, settings, draft))
+    return without_empty(tls | _read_protocol(bind, line, settings, draft, is_http=is_http))
 
 
 def _may_be_file(path: str) -> bool:
@@ -120,12 +118,14 @@ def _read_certificate(path: str) -> Section:
     return {"certFile": path, **({"keyFile": f"{path}.key"} if os.path.exists(f"{path}.key") else {})}
 
 
-def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft) -> Section:
+def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section:
     """Return the keys for the version of TLS and for the ciphers."""
     least, offered = bind.value("ssl-min-ver"), bind.value("alpn")
     if least not in ("", "TLSv1.2", "TLSv1.3"):
         draft.lose(line, "kubevip lets in no clients with less than TLS 1.2")
-    if offered and offered != "http/1.1":
+    if offered and not is_http:
+        draft.lose(line, "a load balancer of type tcp negotiates no protocol by ALPN")
+    elif offered and offered != "http/1.1":
         draft.remark(Fate.CHANGED if "http/1.1" in offered else Fate.LOST, line, "clients get HTTP/1.1")
     if bind.last("ciphersuites"):
         draft.remark(Fate.CHANGED, line, "TLS 1.3 has OpenSSL's ciphers")

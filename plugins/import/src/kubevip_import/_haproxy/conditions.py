@@ -19,6 +19,8 @@ from attrs import evolve, frozen
 from kubevip.errors import ConfigError
 from kubevip_import._draft import Fate, without_empty
 from kubevip_import._files import read_file
+from kubevip_import._haproxy.patterns import count_groups
+from kubevip_import._haproxy.syntax import UntestableError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -29,7 +31,15 @@ if TYPE_CHECKING:
     from kubevip_import._statement import Statement
 
 #: kubevip's key for each of HAProxy's ways to match: the word after `-m`, and the end of `path_beg` and its kin.
-MATCHES = {"str": "is", "beg": "begins", "end": "ends", "sub": "contains", "dom": "hasLabels", "found": "begins"}
+MATCHES = {
+    "str": "is",
+    "beg": "begins",
+    "end": "ends",
+    "sub": "contains",
+    "dom": "hasLabels",
+    "found": "begins",
+    "reg": "matches",
+}
 #: The part of a request that kubevip tests, for each of HAProxy's fetches.
 FETCHES = {
     "path": "path",
@@ -40,6 +50,9 @@ FETCHES = {
     "req.hdr": "field",
     "req.ssl_sni": "serverName",
     "req_ssl_sni": "serverName",
+    "ssl_fc_sni": "serverName",
+    "req.ssl_hello_type": "hello",
+    "req_ssl_hello_type": "hello",
     "ssl_fc": "",
     "dst_port": "",
     "always_true": "",
@@ -53,18 +66,14 @@ PREDEFINED = {
     "METH_GET": "method GET HEAD",
 }
 _CRITERION = re.compile(
-    r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
+    r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom|reg))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
 )
 _MOST_ALTERNATIVES = 1000
 
 
-class UntestableError(Exception):
-    """kubevip cannot test a condition; the message says why."""
-
-
 @frozen(kw_only=True)
 class Test:
-    """One entry of a route's `when`. `of` may also be "serverName"."""
+    """One entry of a route's `when`. `of` may also be "serverName", or "hello": the client has begun TLS."""
 
     of: str
     match: str
@@ -82,6 +91,7 @@ class Test:
 Condition = list[tuple[Test, ...]]
 ALWAYS: Condition = [()]
 NEVER: Condition = []
+HELLO = Test(of="hello", match="is", values=("1",))
 
 
 def all_of(conditions: Iterable[Condition]) -> Condition:
@@ -178,6 +188,14 @@ class Conditions:
         match, ignores_case, values = self._read_patterns(list(words[1:]), found["match"] or "str", line)
         if not of:
             return ALWAYS if self._holds(fetch, match, values) else NEVER
+        if of == "hello":
+            return _read_hello(match, values)
+        if of == "serverName" and (fetch == "ssl_fc_sni") != bool(self._bind.tls):
+            return NEVER  # the hello is among the received bytes only where TLS is passed on
+        for pattern in values if match == "reg" else ():
+            count_groups(pattern)
+            if found["lower"] and not ignores_case and pattern != pattern.lower():
+                raise UntestableError("kubevip cannot test this in this way")
         if found["lower"] and not ignores_case:
             values, ignores_case = [it for it in values if it == it.lower()], True
         if match == "found":
@@ -187,7 +205,8 @@ class Conditions:
         if of == "source":
             values = _read_networks(values)
         if of == "path":
-            self._check_paths(values, line, is_exact=fetch == "path" or match == "beg")
+            texts = [it.replace("?", "") for it in values] if match == "reg" else values
+            self._check_paths(texts, line, is_exact=fetch == "path" or match == "beg")
         if field.lower() == "host":
             of, field = "host", ""
         test = Test(of=of, field=field, match=MATCHES[match], values=tuple(values), ignores_case=ignores_case)
@@ -204,7 +223,7 @@ class Conditions:
             elif flag == "-f" and words:
                 values += self._read_list(words.pop(0), line)
             else:
-                raise UntestableError("kubevip matches the whole, a beginning, an end, a part, or labels")
+                raise UntestableError("kubevip matches the whole, a beginning, an end, a part, labels, or a pattern")
         return match, ignores_case, values + words
 
     def _read_list(self, path: str, line: Statement) -> list[str]:
@@ -228,6 +247,12 @@ class Conditions:
         if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
             raise UntestableError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
         self._draft.remark(Fate.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule")
+
+
+def _read_hello(match: str, values: list[str]) -> Condition:
+    if match != "str" or values not in (["1"], ["eq", "1"]):
+        raise UntestableError("kubevip knows one type of hello: 1, that of a client")
+    return [(HELLO,)]
 
 
 def _read_networks(values: list[str]) -> list[str]:

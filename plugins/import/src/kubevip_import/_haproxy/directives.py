@@ -1,11 +1,10 @@
 """Names the directives that the import accepts. Any other is lost, whatever the readers would make of it.
 
-A test writes each of them into files, and lets HAProxy judge their import.
+Each is listed by its own words, as in HAProxy 2.6's configuration manual. A test writes the directives of proxies into
+files, and lets HAProxy judge their import.
 """
 
 from __future__ import annotations
-
-import re
 
 
 def _split(text: str) -> tuple[str, ...]:
@@ -23,7 +22,10 @@ KEPT = _split(
     "option forwardfor, server, default-server, balance, option allbackups, cookie, stick on, stick match, "
     "stick store-request, ignore-persist, option httpchk, option tcp-check, option ssl-hello-chk, option smtpchk, "
     "option mysql-check, option pgsql-check, option redis-check, http-check connect, http-check send, "
-    "http-check expect, tcp-check connect, tcp-check send, tcp-check send-binary, tcp-check expect, tcp-check comment"
+    "http-check expect, tcp-check connect, tcp-check send, tcp-check send-binary, tcp-check expect, tcp-check comment, "
+    "http-check comment, http-request set-path, http-request replace-path, http-request replace-uri, "
+    "option http-keep-alive, option http-server-close, option httpclose, no option http-server-close, "
+    "no option httpclose, http-reuse, timeout http-keep-alive, stats enable, stats auth"
 )
 
 #: The directives of proxies that change nothing for clients and backends, by the reason for leaving them out.
@@ -34,39 +36,64 @@ HARMLESS = {
         "option log-health-checks, option log-separate-errors, no option dontlognull, no option dontlog-normal, "
         "no option logasap, no option log-health-checks, no option log-separate-errors, email-alert"
     ),
-    "see `kubevip status`, and the page of observers.web": _split("stats, option contstats, option socket-stats"),
-    "kubevip does not compress": _split("compression, filter compression"),
-    "kubevip needs no such setting": _split(
-        "option redispatch, option tcpka, option clitcpka, option srvtcpka, option http-keep-alive, "
-        "option http-server-close, option httpclose, option abortonclose, option splice-auto, option splice-request, "
-        "option splice-response, option tcp-smart-accept, option tcp-smart-connect, http-reuse, hash-type, "
-        "description, id, fullconn, backlog, stick-table, timeout http-keep-alive, timeout client-fin, "
-        "timeout server-fin, timeout tarpit"
+    "see `kubevip status`, and the page of observers.web": _split(
+        "stats admin, stats hide-version, stats realm, stats refresh, stats scope, stats show-desc, "
+        "stats show-legends, stats show-modules, stats show-node, option contstats, option socket-stats"
+    ),
+    "kubevip always does this": _split("option redispatch, option tcpka, option clitcpka, option srvtcpka"),
+    "it only saves packets, copies or memory": _split(
+        "option splice-auto, option splice-request, option splice-response, option tcp-smart-accept, "
+        "option tcp-smart-connect, backlog"
+    ),
+    "it frees the resources of a peer that has left; kubevip finds that out by TCP keepalive": _split(
+        "option abortonclose, timeout client-fin, timeout server-fin"
+    ),
+    "it has an effect only through other lines, which have their own comments": _split(
+        "hash-type, description, id, fullconn, stick-table, timeout tarpit"
     ),
 }
 
 #: Directives that have an effect only together with others. Where no reader asked for one, it had none.
-_DEPENDENT = _split(
-    "mode, maxconn, retries, acl, errorfile, timeout, tcp-request inspect-delay, default-server, balance, "
-    "option allbackups, option forwardfor, option httpchk, option tcp-check, http-check, tcp-check"
+_DEPENDENT = (
+    *_split("mode, maxconn, retries, acl, errorfile, tcp-request inspect-delay, default-server, balance, http-reuse"),
+    *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "http-check", "tcp-check", "stats")),
 )
 
-#: Why a line that no reader asked for is left out, by a pattern for its first words.
+#: The first words of the lines that are left out if no reader asked for them, by the reason.
 LEFT_OUT = {
-    **{"|".join(map(re.escape, phrases)): reason for reason, phrases in HARMLESS.items()},
-    "|".join(_DEPENDENT): "it has no effect here",
-    r"mailers|peers|cache|ring|http-errors": "no line that is kept uses this section",
+    **HARMLESS,
+    "it has no effect here": _DEPENDENT,
+    "no line that is kept uses this section": _split("mailers, peers, cache, ring, http-errors, userlist"),
 }
 
 #: The same for the section `global`.
 GLOBAL_LEFT_OUT = {
-    r"daemon|master-worker|mworker-max-reloads|chroot|user|uid|group|gid|pidfile|nbproc|nbthread|cpu-map|ulimit-n|node"
-    r"|description|quiet|debug|log(-\S+)?|stats|spread-checks|max-spread-checks|hard-stop-after|server-state-\w+"
-    r"|no(epoll|kqueue|poll|splice|reuseport)|maxpipes|maxsslconn|max\w+rate|set-dumpable|zero-warning|localpeer"
-    r"|insecure-\w+-wanted|external-check|tune\.(?!http\.maxhdr)\S+": "a setting of HAProxy's own process",
-    r"maxconn|ca-base|crt-base|ssl-server-verify|ssl-default-bind-(ciphers|options)": "it has no effect here",
-    r"ssl-default-server-\w+|ssl-default-bind-(ciphersuites|curves)|ssl-dh-param-file": (
-        "kubevip takes OpenSSL's defaults for this"
+    "a setting of HAProxy's own process": _split(
+        "daemon, master-worker, mworker-max-reloads, chroot, user, uid, group, gid, pidfile, nbproc, nbthread, "
+        "cpu-map, ulimit-n, node, description, quiet, debug, log, log-send-hostname, log-tag, stats socket, "
+        "stats timeout, stats maxconn, stats bind-process, spread-checks, max-spread-checks, hard-stop-after, "
+        "server-state-base, server-state-file, noepoll, nokqueue, nopoll, nosplice, noreuseport, maxpipes, "
+        "set-dumpable, zero-warning, localpeer, insecure-fork-wanted, insecure-setuid-wanted, external-check"
+    ),
+    "it tunes HAProxy's buffers, caches or scheduler": tuple(
+        f"tune.{it}"
+        for it in _split(
+            "buffers.limit, buffers.reserve, fd.edge-triggered, http.cookielen, http.logurilen, idle-pool.shared, "
+            "idletimer, listener.multi-queue, maxaccept, maxpollevents, maxrewrite, pattern.cache-size, pipesize, "
+            "pool-high-fd-ratio, pool-low-fd-ratio, rcvbuf.client, rcvbuf.server, recv_enough, runqueue-depth, "
+            "sched.low-latency, sndbuf.client, sndbuf.server, ssl.cachesize, ssl.capture-buffer-size, "
+            "ssl.capture-cipherlist-size, ssl.force-private-cache, ssl.lifetime, ssl.maxrecord, "
+            "ssl.ssl-ctx-cache-size, h2.header-table-size, h2.initial-window-size, h2.max-concurrent-streams, "
+            "h2.max-frame-size, comp.maxlevel, zlib.memlevel, zlib.windowsize"
+        )
+    ),
+    "it has no effect here": _split(
+        "maxconn, ca-base, crt-base, tune.bufsize, maxcomprate, ssl-server-verify, ssl-default-bind-ciphers, "
+        "ssl-default-bind-options, ssl-default-server-ciphers, ssl-default-server-ciphersuites, "
+        "ssl-default-server-options"
+    ),
+    "clients choose among OpenSSL's defaults for this": _split(
+        "ssl-default-bind-ciphersuites, ssl-default-bind-curves, ssl-dh-param-file, tune.ssl.default-dh-param"
     ),
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -15,9 +16,11 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
+#: HAProxy's ways to write the client's address.
+_CLIENT = ("%[src]", "%ci")
 #: The fields that kubevip writes by itself, each with a pattern for HAProxy's ways to write the same value.
 _FORWARDED = {
-    "x-forwarded-for": r"%\[src\]|%ci",
+    "x-forwarded-for": "|".join(map(re.escape, _CLIENT)),
     "x-forwarded-host": r"%\[(req\.)?hdr\([Hh]ost\)\]",
     "x-forwarded-proto": r"%\[ssl_fc,iif\(https,http\)\]",
 }
@@ -27,8 +30,8 @@ _FORWARDED = {
 class Fields:
     """The changes to a message's fields. kubevip first removes fields, then sets them, then adds them.
 
-    `port` is the one that clients come to. `needs_own_fields` is set when a rule writes what kubevip writes by itself,
-    though only for clients that it does not trust.
+    `port` is the one that clients come to. `needs_own_fields` is set when a rule writes a fact about the client, which
+    kubevip does only for clients that it does not trust.
     """
 
     port: int
@@ -36,6 +39,7 @@ class Fields:
     _removed: dict[str, str] = field(factory=dict[str, str])
     _set: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
     _added: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
+    _of_client: dict[str, str] = field(factory=dict[str, str])
 
     def apply(self, line: Statement, words: Sequence[str], draft: Draft) -> None:
         """Do what the action of a rule does, after all earlier ones."""
@@ -50,10 +54,17 @@ class Fields:
         elif words[0] == "http-request" and action == "del-header" and key == "x-forwarded-for":
             self.needs_own_fields = True
             draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+        elif words[0] == "http-request" and value in _CLIENT:
+            self._set_to_client(name)
+            if action == "add-header":
+                draft.remark(Fate.CHANGED, line, "a client's own header of this name is replaced")
         elif key in ("connection", "keep-alive", "proxy-connection"):
-            draft.remark(Fate.LEFT_OUT, line, "kubevip writes this field for each connection")
+            if action == "del-header" or key != "connection" or value.lower() == "keep-alive":
+                draft.remark(Fate.LEFT_OUT, line, "kubevip writes this field for each connection")
+            else:
+                draft.lose(line, "kubevip writes this header itself; see `reuseConnections` and `keepAliveTimeout`")
         elif "%" in value and not line.written:
-            draft.lose(line, "kubevip sets fields to plain text")
+            draft.lose(line, "kubevip sets headers to plain text, or to the client's address")
         elif action == "del-header":
             self._forget(key)
             self._removed[key] = name
@@ -68,11 +79,29 @@ class Fields:
             self._added[key] = name, f"{self._added[key][1]}, {value}"
             draft.remark(Fate.CHANGED, line, "fields of one name are joined by commas")
 
+    def apply_forwardfor(self, line: Statement, draft: Draft) -> None:
+        """Do what `option forwardfor` does."""
+        name = dict(pairwise(line.words)).get("header", "x-forwarded-for")
+        if name.lower() == "x-forwarded-for":
+            draft.remark(Fate.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
+        elif "if-none" in line.words:
+            draft.lose(line, "kubevip sets this header in every request; see `requestHeaders.clientAddress`")
+        else:
+            self._set_to_client(name)
+            draft.remark(Fate.CHANGED, line, "every request gets this header, and a client's own is replaced")
+
+    def _set_to_client(self, name: str) -> None:
+        self._forget(name.lower())
+        self._of_client[name.lower()] = name
+        self.needs_own_fields = True
+
     def write(self) -> Section:
         """Return the value of `requestHeaders` or `responseHeaders`."""
         keys = {"set": dict(self._set.values()), "add": dict(self._added.values())}
-        return without_empty({"remove": list(self._removed.values()), **keys})
+        return without_empty(
+            {"remove": list(self._removed.values()), **keys, "clientAddress": [*self._of_client.values()]}
+        )
 
     def _forget(self, key: str) -> None:
-        for known in (self._removed, self._set, self._added):
+        for known in (self._removed, self._set, self._added, self._of_client):
             known.pop(key, None)

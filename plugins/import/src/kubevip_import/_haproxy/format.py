@@ -34,6 +34,8 @@ def convert(files: Sequence[File], draft: Draft) -> None:
     """Add the load balancers of all files, which are read as one."""
     root = read_sections(files)
     settings = Statement((), children=[line for section in root.take("global") for line in section.children])
+    resolvers = root.take("resolvers")
+    settings.children += resolvers  # they apply to all proxies, too
     frontends, backends = list_proxies(root, draft)
     used: set[Proxy] = set()
     unused = dict.fromkeys(backends.values(), "no converted rule leads to this backend")
@@ -51,9 +53,11 @@ def convert(files: Sequence[File], draft: Draft) -> None:
                 draft.add_balancer(frontend.name + (f"-{bind.port}" if len(binds) > 1 else ""), balancer, bind.line)
     for proxy in (it for it in unused if it not in used):
         draft.drop(Fate.LEFT_OUT, proxy.section, unused[proxy])
-    for section in root.take("resolvers"):
+    for section in resolvers:
         draft.drop(Fate.CHANGED, section, "kubevip asks this machine's name servers")
     for line in root.walk():
+        if line.begins("mode") and line.word(1) not in ("tcp", "http"):
+            draft.lose(line, "kubevip has the modes tcp and http")
         if line.is_handled and _VARIABLE.search(" ".join(line.words)) and not line.begins("log", "stats"):
             draft.remark(Fate.LOST, line, "kubevip reads no variables of the environment; write the value")
     draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)

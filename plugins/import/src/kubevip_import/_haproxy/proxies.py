@@ -65,7 +65,9 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
 def _make_proxy(section: Statement, lines: list[Statement]) -> Proxy:
     servers = [it for it in lines if it.word(0) in ("server", "default-server")]
     kept = [it for it in lines if it.word(0) not in ("server", "default-server") and _is_kept(it)]
-    kept.sort(key=lambda it: it.written[:1] in (("reqadd",), ("rspadd",)))  # they ran after all other rules
+    kept.sort(
+        key=lambda it: it.written[:1] in (("reqadd",), ("reqrep",), ("rspadd",))
+    )  # they ran after all other rules
     settings, rules = (Statement(section.words, section.file, section.line) for _ in range(2))
     for line in kept:
         (rules if line.word(0) in ("acl", "use_backend", "http-request", "redirect") else settings).children.append(

@@ -16,18 +16,20 @@ from kubevip_import._draft import Fate
 from kubevip_import._haproxy.answers import Answers
 from kubevip_import._haproxy.conditions import (
     ALWAYS,
+    HELLO,
     Conditions,
     Test,
-    UntestableError,
     all_of,
     opposite,
     split_rule,
 )
 from kubevip_import._haproxy.fields import Fields
+from kubevip_import._haproxy.patterns import REWRITE_ACTIONS, read_rewrites
 from kubevip_import._haproxy.sources import read_rejected
+from kubevip_import._haproxy.syntax import UntestableError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Mapping
+    from collections.abc import Generator, Iterator, Mapping, Sequence
 
     from kubevip_import._draft import Draft, Section
     from kubevip_import._haproxy.binds import Bind
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from kubevip_import._statement import Statement
 
 _FIELD_ACTIONS = ("set-header", "add-header", "del-header")
+_MAX_CONDITIONAL_REWRITES = 3  # of one proxy; each doubles the routes
+_PATH = ":path"  # among the names of changed headers
 
 
 @frozen(kw_only=True)
@@ -46,6 +50,7 @@ class Route:
     tests: tuple[Test, ...]
     backend: Proxy | None = None
     answer: Section | None = None
+    rewrites: tuple[Section, ...] = ()
 
 
 class Rules:
@@ -55,6 +60,7 @@ class Rules:
         self._frontend, self._bind, self._draft, self._is_http = frontend, bind, draft, is_http
         self._conditions = {frontend: Conditions(frontend, bind, draft)}
         self._field_rules: dict[Proxy, list[Statement]] = {}
+        self._rewrites: dict[Proxy, list[tuple[Condition, list[Section]]]] = {}
         self._own_routes: dict[Proxy, list[Route]] = {}
 
     def read_rejected(self, proxy: Proxy) -> Condition:
@@ -78,6 +84,8 @@ class Rules:
         proxies = list(dict.fromkeys((self._frontend, backend)))
         for line in dict.fromkeys(line for it in proxies for line in self._field_rules.get(it, ())):
             requests.apply(line, split_rule(line)[0], self._draft)
+        for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
+            requests.apply_forwardfor(line, self._draft)
         for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
             with self._or_lose(line):
                 if _is_applied(self._conditions_of(proxy).read(line)):
@@ -97,9 +105,27 @@ class Rules:
         for own in self._own_routes[backend]:
             yield from (evolve(own, tests=it) for it in all_of([[tests], [own.tests]]))
         if backend.has_servers or not self._is_http:
-            yield Route(line=line, tests=tests, backend=backend)
+            yield from self._add_rewrites(Route(line=line, tests=tests, backend=backend), backend)
         else:
             yield Route(line=line, tests=tests, answer=Answers([self._frontend, backend], self._draft).read_error(503))
+
+    def _add_rewrites(self, route: Route, backend: Proxy) -> list[Route]:
+        """Return a route for each choice among the rewrites of the frontend and a backend; the most rewrites first."""
+        routes = [route]
+        for proxy in dict.fromkeys((self._frontend, backend)):
+            for condition, rewrites in self._rewrites.get(proxy, ()):
+                before, routes = routes, list[Route]()
+                for plain in before:
+                    joined = all_of([[plain.tests], condition])
+                    routes += [evolve(plain, tests=it, rewrites=(*plain.rewrites, *rewrites)) for it in joined]
+                    routes += [] if plain.tests in joined else [plain]
+        return routes
+
+    def _note_rewrite(self, proxy: Proxy, action: Sequence[str], condition: Condition) -> None:
+        known = self._rewrites[proxy]
+        if condition != ALWAYS and sum(it != ALWAYS for it, _ in known) >= _MAX_CONDITIONAL_REWRITES:
+            raise UntestableError("too many rewrites have conditions; write a route with `rewritePath` for each")
+        known.append((condition, read_rewrites(action)))
 
     def _list_own_routes(self, backend: Proxy, line: Statement) -> list[Route]:
         if backend is self._frontend or not self._is_http:
@@ -111,6 +137,7 @@ class Rules:
         """Return the routes for the rules of a proxy that answer; keep the rules for fields for `read_fields`."""
         answers, routes = Answers([self._frontend, proxy], self._draft), list[Route]()
         self._field_rules[proxy] = []
+        self._rewrites[proxy] = []
         for stage in ("http-request", "redirect"):
             undecided = ALWAYS  # `allow` skips the later rules of its stage
             for line in proxy.rules.take(stage):
@@ -120,37 +147,50 @@ class Rules:
                         undecided = all_of([undecided, opposite(self._read(proxy, line))])
                     elif line.word(1) in _FIELD_ACTIONS:
                         self._field_rules[proxy] += [line] if _is_applied(condition) else []
+                    elif condition and line.word(1) in REWRITE_ACTIONS:
+                        self._note_rewrite(proxy, action, condition)
                     elif condition:
                         answer = answers.read_action(action)
                         if "scheme" in answer and "host" in self._list_changed(proxy):
                             raise UntestableError("kubevip redirects to the host that the client named")
+                        if answer.keys() & {"scheme", "keepPath"} and _PATH in self._list_changed(proxy):
+                            raise UntestableError("kubevip redirects to the path that the client named")
                         routes += [Route(line=line, tests=it, answer=answer) for it in condition]
             routes += self._list_statistics(proxy) if stage == "http-request" else []
         return routes
 
     def _list_statistics(self, proxy: Proxy) -> list[Route]:
         """Refuse the path of HAProxy's page of statistics: no backend has seen its requests so far."""
-        line = proxy.settings.last("stats uri")
-        if line is None or "?" in line.word(2) or not line.word(2).startswith("/"):
+        line = proxy.settings.last("stats uri") or proxy.settings.last("stats enable", "stats auth")
+        if line is None:
+            return []
+        path, mark, query = (line.word(2) if line.begins("stats uri") else "/haproxy?stats").partition("?")
+        if not path.startswith("/"):
+            self._draft.remark(Fate.LEFT_OUT, line, "no path begins like this, so HAProxy never shows the page")
             return []
         self._draft.remark(Fate.CHANGED, line, "requests for this page are refused; see observers.web")
-        method = Test(of="method", match="is", values=("GET", "HEAD", "POST"))
-        path = Test(of="path", match="begins", values=(line.word(2),))
-        return [Route(line=line, tests=(path, method), answer={"status": 403})]
+        tests = [Test(of="path", match="is" if mark else "begins", values=(path,))]
+        tests += [Test(of="query", match="begins", values=(query,))] if mark else []
+        tests.append(Test(of="method", match="is", values=("GET", "HEAD", "POST")))
+        return [Route(line=line, tests=tuple(tests), answer={"status": 403})]
 
     def _list_changed(self, proxy: Proxy) -> set[str]:
-        """Return the names of the fields that the rules so far change, in lower case."""
-        return {it.word(2).lower() for own in (self._frontend, proxy) for it in self._field_rules.get(own, ())}
+        """Return the names of the fields that the rules so far change, in lower case; `_PATH` after a rewrite."""
+        proxies = (self._frontend, proxy)
+        names = {it.word(2).lower() for own in proxies for it in self._field_rules.get(own, ())}
+        return names | {_PATH for own in proxies if self._rewrites.get(own)}
 
     def _read(self, proxy: Proxy, line: Statement) -> Condition:
         """Return the condition of a rule, if kubevip can test it on the request as the client sent it."""
-        condition = self._conditions_of(proxy).read(line)
+        condition = [_without_hello(tests) for tests in self._conditions_of(proxy).read(line)]
         changed = self._list_changed(proxy)
         for test in (it for tests in condition for it in tests):
-            if (test.of == "serverName") == self._is_http:
+            if test.of == "hello" or (test.of == "serverName") == self._is_http:
                 raise UntestableError("TCP is routed by the server name of TLS, HTTP by what the request says")
-            if ("host" if test.of == "host" else test.field.lower()) in changed:
-                raise UntestableError("kubevip tests a field as the client sent it, and an earlier rule changes it")
+            if {"host": "host", "path": _PATH}.get(test.of, test.field.lower()) in changed:
+                raise UntestableError("kubevip tests a request as the client sent it, and an earlier rule changes it")
+            if _is_refused(test) and (test.is_negated or not line.begins("http-request deny")):
+                raise UntestableError("kubevip passes on neither CONNECT nor an upgrade to h2c")
         return condition
 
     def _conditions_of(self, proxy: Proxy) -> Conditions:
@@ -178,6 +218,18 @@ def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -
     if default is None and frontend.section.begins("listen"):
         targets[frontend.section] = frontend
     return targets
+
+
+def _without_hello(tests: tuple[Test, ...]) -> tuple[Test, ...]:
+    """Return the tests without the one for a hello, if another one needs a server name, which only a hello has."""
+    has_name = any(it.of == "serverName" and not it.is_negated for it in tests)
+    return tuple(it for it in tests if it != HELLO) if has_name else tests
+
+
+def _is_refused(test: Test) -> bool:
+    """Return whether a test names requests that kubevip does not pass on as they are."""
+    values = {it.lower() for it in test.values}
+    return (test.of == "method" and "connect" in values) or (test.field.lower() == "upgrade" and "h2c" in values)
 
 
 def _is_applied(condition: Condition) -> bool:

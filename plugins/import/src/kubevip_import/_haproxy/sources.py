@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import bisect
 import itertools
-import re
-from ipaddress import IPv4Address, IPv6Address, collapse_addresses, ip_network, summarize_address_range
+from ipaddress import (
+    IPv4Address,
+    IPv4Network,
+    IPv6Address,
+    IPv6Network,
+    collapse_addresses,
+    ip_network,
+    summarize_address_range,
+)
 from typing import TYPE_CHECKING
 
-from kubevip_import._haproxy.conditions import ALWAYS, UntestableError, all_of, merge, opposite, split_rule
+from kubevip_import._haproxy.conditions import ALWAYS, all_of, merge, opposite, split_rule
+from kubevip_import._haproxy.syntax import UntestableError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -17,8 +25,6 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.conditions import Condition, Conditions, Test
     from kubevip_import._haproxy.proxies import Proxy
 
-_HELLO = re.compile(r"tcp-request content accept if \{ req[._]ssl_hello_type 1 \}")
-
 
 def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool) -> Condition:
     """Return the condition under which a proxy ends a connection; it tests nothing but the source."""
@@ -26,12 +32,12 @@ def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_fron
     for stage in ("tcp-request connection", "tcp-request content")[not is_frontend :]:
         undecided: Condition | None = ALWAYS  # None: that depends on more than the source
         for line in proxy.settings.take(f"{stage} accept", f"{stage} reject"):
-            if _HELLO.fullmatch(" ".join(line.words)):
-                undecided = None
-                continue
             try:
                 condition = conditions.read(line)
                 tests = [it for tests in condition for it in tests]
+                if line.begins("tcp-request content accept") and any(it.of in ("hello", "serverName") for it in tests):
+                    undecided = None  # it makes HAProxy wait for the hello, as kubevip does
+                    continue
                 if undecided is None or split_rule(line)[0][3:] or any(it.of != "source" for it in tests):
                     raise UntestableError("kubevip lets connections in by their source alone")
                 if line.word(2) == "accept":
@@ -66,5 +72,8 @@ def _list_allowed(rejected: Condition, address: type[IPv4Address | IPv6Address],
 
 def _list_edges(test: Test, bits: int) -> list[int]:
     """Return, in order, the first address of each network of a family, and the first one after it."""
-    networks = collapse_addresses(it for it in map(ip_network, test.values) if it.max_prefixlen == bits)  # type: ignore[type-var]
+    listed = [ip_network(it) for it in test.values]
+    of_ipv4 = collapse_addresses(it for it in listed if isinstance(it, IPv4Network))
+    of_ipv6 = collapse_addresses(it for it in listed if isinstance(it, IPv6Network))
+    networks = of_ipv4 if bits == 32 else of_ipv6
     return [int(it.network_address) + step for it in networks for step in (0, it.num_addresses)]

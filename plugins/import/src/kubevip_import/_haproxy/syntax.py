@@ -35,8 +35,14 @@ _WORD = re.compile(r"""#.*|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|[^\s"'\\#])+""")
 _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|(\\x[0-9a-fA-F]{2}|\\.?)""")
 _ESCAPE = re.compile(r"\\x[0-9a-fA-F]{2}|\\.?")
 _ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t", **{f"\\{it}": it for it in " #\\'\"$"}}  # others stay as they are
+#: The two words of a `reqrep` whose first group keeps the method, and whose second keeps the rest of the line.
+_OLD_REWRITE = re.compile(r"\^\(\[\^ :?\][*+](?:\) | (?P<slash>/)\))(?P<pattern>\S*)\n\\1(?(slash)| )(?P<to>\S*)\\2")
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _LONGEST_SECONDS = 24 * 86400  # HAProxy takes no longer time, and kubevip has no word for "for ever"
+
+
+class UntestableError(Exception):
+    """kubevip cannot test the condition of a rule, or cannot do its action; the message says why."""
 
 
 def read_sections(files: Iterable[File]) -> Statement:
@@ -85,6 +91,12 @@ def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
 
 def _modernize(line: Statement) -> Statement:
     """Return a line in today's words."""
+    if line.begins("option forceclose"):
+        return Statement(("option", "httpclose"), line.file, line.line, written=line.words)
+    if line.begins("reqrep") and (found := _OLD_REWRITE.fullmatch("\n".join(line.words[1:3]))):
+        pattern, to = found["slash"] or "", f"{found['slash'] or ''}{found['to']}"
+        words = ("http-request", "replace-uri", f"^{pattern}{found['pattern']}", rf"{to}\1", *line.words[3:])
+        return Statement(words, line.file, line.line, written=line.words)
     if line.word(0) not in RENAMED:
         return line
     name, _, value = line.word(1).partition(":")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from attrs import evolve, frozen
 
 from kubevip_import._draft import Draft, Fate, Format, make_name
+from kubevip_import._keepalived.directives import GLOBAL_LEFT_OUT, LEFT_OUT
 from kubevip_import._keepalived.instances import convert_instances
 from kubevip_import._keepalived.syntax import TOP_LEVEL, Reader
 from kubevip_import._keepalived.virtual_servers import convert_virtual_servers
@@ -23,25 +24,6 @@ if TYPE_CHECKING:
 
 _SIGNS = re.compile(rf"^[ \t]*(@\S+[ \t]+)?({'|'.join(TOP_LEVEL)}|include[rmwba]?)[\s{{]", re.MULTILINE)
 _MOST_MACHINES = 16
-
-_LEFT_OUT = {
-    r"notification_email\w*|smtp_\w+|no_email_faults|no_checker_emails": (
-        "kubevip sends no mail; a hook can (observers.exec, observers.webhook)"
-    ),
-    r"(vrrp_)?(garp|gna|min_garp)\w*|(vrrp_)?(lower_prio_no|higher_prio_send)_advert": (
-        "kubevip announces three times and then every minute; see announcers.arp"
-    ),
-    r"enable_script_security": "kubevip always refuses a command that another user may write",
-    r"track_src_ip|promote_secondaries|accept|native_ipv6|unicast_ttl|(vrrp_)?check_unicast_src|alpha|omega"
-    r"|(vrrp_)?skip_check_adv_addr|linkbeat\w+|kernel_rx_buf_size|debug|vmac_xmit_base|ha_suspend|inhibit_on_failure"
-    r"|quorum [01]|hysteresis|nat_mask|ip_family|warmup|delay_before_retry|log_all_failures|mcast_src_ip|\w+_delay": (
-        "kubevip needs no such setting"
-    ),
-}
-#: The lines of `global_defs` that matter; all others tune keepalived's own processes.
-_GLOBALS_THAT_MATTER = (
-    r"vrrp_mcast_group[46]|vrrp_down_timer_adverts|\w*notify_fifo\w*|(startup|shutdown)_script|lvs_sync_daemon"
-)
 
 
 @frozen
@@ -83,15 +65,12 @@ def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int,
     sources = convert_instances(root, settings, draft, group_names)
     convert_virtual_servers(root, draft)
     for block in (settings, *root.take("vrrp_instance")) if not draft.sections["loadBalancers"] else ():
-        for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface"):
-            draft.remark(Fate.LEFT_OUT, unused, "no virtual server has connections to pass on")
-    for statement in settings.children:
-        if not statement.is_handled and re.fullmatch(_GLOBALS_THAT_MATTER, statement.word(0)):
-            draft.lose(statement, "kubevip has nothing like it")
-    draft.drop_the_rest(settings, _LEFT_OUT, otherwise="a setting of keepalived's own processes")
+        for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
+            draft.remark(Fate.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
+    draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
     for block in root.take("global_defs"):
         block.children = []
-    draft.drop_the_rest(root, _LEFT_OUT)
+    draft.drop_the_rest(root, LEFT_OUT)
     return sources
 
 

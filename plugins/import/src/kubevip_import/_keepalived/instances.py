@@ -10,7 +10,8 @@ from attrs import frozen
 
 from kubevip import why_unusable
 from kubevip_import._draft import Fate, make_name, parse_address, without_empty, write_duration
-from kubevip_import._keepalived.scripts import Scripts
+from kubevip_import._keepalived.routes import read_routes
+from kubevip_import._keepalived.scripts import Scripts, check_link
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from kubevip_import._statement import Statement
 
 _DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
+#: The options of an address that change nothing for its clients.
+_PLAIN_OPTIONS = re.compile(r"((dev|label|brd|broadcast) \S+ |scope (global|link) |no_track |-nodad )*")
 
 
 @frozen(kw_only=True)
@@ -33,6 +36,8 @@ class _Instance:
     excluded: list[Section]
     source: str
     ip_version: int
+    route_interfaces: list[str]
+    """The interfaces of its routes, without which it fails."""
 
 
 def convert_instances(
@@ -56,6 +61,8 @@ def convert_instances(
         owners = list(dict.fromkeys([head, *(it.block for it in instances)]))
         devices = {it.get("interface") for one in instances for it in (one.router, *one.listed, *one.excluded)}
         checks, shared["priority"] = scripts.convert_checks(owners, shared["priority"], devices)
+        needed = dict.fromkeys(name for it in instances for name in it.route_interfaces if name not in devices)
+        checks += [it for it in map(check_link, needed) if it not in checks]
         group = {"election": name, "failBack": shared.pop("failBack"), "healthCheck": checks}
         if any("weight" not in it for it in checks):  # keepalived's state FAULT
             group["whenUnfit"] = "withdraw"
@@ -114,6 +121,8 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
     virtual_mac = block.last("use_vmac", "use_ipvlan")
     if virtual_mac:
         draft.remark(Fate.CHANGED, virtual_mac, "the holder answers with its own hardware address, and announces that")
+    if multicast_source := block.last("mcast_src_ip"):
+        draft.remark(Fate.CHANGED, multicast_source, "adverts come from the first address of the interface")
     aliases = {virtual_mac.word(1): device} if virtual_mac else {}
     listed, excluded = (
         [vip for entry in block.entries(key) for vip in _read_vips(entry, device, aliases, draft)]
@@ -129,6 +138,10 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
     router = without_empty({"id": router_id, "interface": device, "peers": peers})
     if excluded or any(it.get("interface") != device for it in listed):
         router["addresses"] = _list_addresses(listed)
+    routes = [*read_routes(block, aliases, draft)]
+    if routes:  # they go with the last address, so that the other addresses are there to reach a gateway
+        options = {"routes": [route for route, _ in routes]}
+        (excluded or listed)[-1]["announce"] = ["address", "arp", {"virtual-routes": options}]
     shared = _read_protocol(block, settings, ip_version, draft)
     return _Instance(
         block=block,
@@ -138,6 +151,7 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
         excluded=excluded,
         source=source,
         ip_version=ip_version,
+        route_interfaces=[route["interface"] for route, is_tracked in routes if is_tracked],
     )
 
 
@@ -158,11 +172,13 @@ def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft
     checksum = "rfc9568" if block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2") else ""
     if (old := block.last("old_unicast_checksum")) and old.word(1) != "never":
         checksum = "keepalived-1.3"
+    delay = draft.read_number(settings.last("vrrp_startup_delay"), 0, 3600)
     return {
         "version": version,
         "interval": write_duration(seconds),
         "password": _read_password(block, draft, is_used=version == 2 and not strict),
         "checksum": checksum,
+        "startupDelay": write_duration(delay) if delay else None,
         "priority": priority,
         "failBack": _read_preemption(block, priority, draft),
     }
@@ -231,7 +247,8 @@ def _read_vips(entry: Statement, device: str, aliases: dict[str, str], draft: Dr
     if "dev" in options:
         device = _read_device(entry, entry.words.index("dev") + 1, draft)
     if options and not (len(options) == 2 and options[0] == "dev"):
-        draft.remark(Fate.CHANGED, entry, "of an address's options only `dev` is kept")
+        fate = Fate.CHANGED if _PLAIN_OPTIONS.fullmatch(" ".join(options) + " ") else Fate.LOST
+        draft.remark(fate, entry, "of an address's options only `dev` is kept")
     for address in found[:1] if options else found:
         if address is None:
             draft.remark(Fate.LOST, entry, "expected an address that a machine can have")

@@ -21,6 +21,7 @@ _IS_RUNNING = re.compile(
     r"|systemctl (?:-q |--quiet )?(?:is-active|status) (?:-q |--quiet )?(?P<unit>haproxy)(?:\.service)?)"
 )
 _SILENCED = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
+_PLAIN_USERS = ("keepalived_script", "nobody")  # they own nothing that a script could need
 _STATES = {
     "notify_master": "onMaster",
     "notify_backup": "onBackup",
@@ -96,9 +97,7 @@ class Scripts:
         if entry.word(1) not in ("", "weight"):
             draft.remark(Fate.LOST, entry, "expected a name, and perhaps a weight")
         if kind == "track_interface":
-            command = ["grep", "-qx", "1", f"/sys/class/net/{name}/carrier"]
-            check = {"type": "exec", "command": command, **write_pace(1, None, rise=1, fall=1)}
-            return ({} if name in devices else check, weight or 0) if weight or name not in devices else None
+            return ({} if name in devices else check_link(name), weight or 0) if weight or name not in devices else None
         opening = "vrrp_script" if kind == "track_script" else "vrrp_track_process"
         block = next((it for it in self._blocks if it.words[:2] == (opening, name)), None)
         if block is None:
@@ -150,11 +149,12 @@ class Scripts:
 
     def _is_root(self, origin: Statement, own_user: str) -> bool:
         """Return whether keepalived runs a script as root, and remark on what follows."""
-        if is_root := (own_user or self._user) in ("", "root"):
+        user = own_user or self._user
+        if is_root := user in ("", "root"):
             reason = "`privileged` gives it root's rights, as keepalived does; remove that key if it needs none"
         else:
             reason = "it runs as kubevip's user without capabilities, and not as the user that the file names"
-        self._draft.remark(Fate.CHANGED, origin, reason)
+        self._draft.remark(Fate.CHANGED if is_root or user in _PLAIN_USERS else Fate.LOST, origin, reason)
         return is_root
 
     def _read_command(self, origin: Statement, text: str) -> list[str]:
@@ -169,6 +169,12 @@ class Scripts:
             return words
         self._draft.remark(Fate.LOST, origin, "expected a program's name or absolute path, and its arguments")
         return []
+
+
+def check_link(interface: str) -> Section:
+    """Return the check that an interface has a carrier."""
+    command = ["grep", "-qx", "1", f"/sys/class/net/{interface}/carrier"]
+    return {"type": "exec", "command": command, **write_pace(1, None, rise=1, fall=1)}
 
 
 def _check_process(name: str, pace: Section) -> Section:

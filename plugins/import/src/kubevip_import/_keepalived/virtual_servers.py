@@ -1,10 +1,11 @@
-"""Converts `virtual_server` blocks into load balancers; where it can, of the proxy "nft", which works in the kernel."""
+"""Converts `virtual_server` blocks into load balancers of the proxy "nft", which works in the kernel."""
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, parse_address, without_empty, write_pace
+from kubevip_import._draft import Fate, parse_address, without_empty, write_pace, write_wait
 
 if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
@@ -35,22 +36,25 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
             draft.remark(Fate.CHANGED, block, "words after the port are left out")
         method = block.last("lb_kind", "lvs_method")
         if is_direct := bool(vip) and method is not None and method.word(1) == "DR":
-            proxy, options = "nft", _return_directly(block, scheduler or block, algorithm, draft)
+            options = _return_directly(block, scheduler or block, algorithm, draft)
         else:
-            proxy, options = _choose_proxy(block, scheduler or block, algorithm, protocol, draft)
+            options = _translate_addresses(block, scheduler or block, algorithm, protocol, draft)
         backends, check = _read_backends(block, servers, algorithm, draft), _read_common_check(block, servers, draft)
+        for server, backend in zip(servers, backends, strict=True):
+            if check and not server.take(*_CHECKS):
+                backend["check"] = False
         if is_direct:  # IPVS ignores the port of a real server then, but keepalived checks it
             if check and (checked := check.get("port", backends[0]["port"])) != port:
                 check["port"] = checked
             backends = [it | {"port": port} for it in backends]
         balancer = {
             "type": protocol,
-            "proxy": None if proxy == "tcp" else proxy,
+            "proxy": "nft",
             "port": port,
             "bindTo": [vip] if vip else "all",
             "backends": backends,
             "healthCheck": check,
-            proxy: options,
+            "nft": options,
         }
         draft.add_balancer(f"{vip or address}-{protocol}-{port}", without_empty(balancer), block)
 
@@ -97,24 +101,22 @@ def _return_directly(block: Statement, scheduler: Statement, algorithm: str, dra
     return {"direct": True}
 
 
-def _choose_proxy(
+def _translate_addresses(
     block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft
-) -> tuple[str, Section]:
-    """Return the proxy that can balance as the virtual server does, and its options."""
+) -> Section:
+    """Return the options for any other virtual server."""
     method = block.last("lb_kind", "lvs_method")
     is_nat = method is None or method.word(1) == "NAT"
     if method and not is_nat:
         draft.lose(method, "kubevip translates addresses: servers see the holder, and have to listen on their own")
     if _read_affinity(block, algorithm, draft):
-        return "nft", {"clientAffinity": True, "masquerade": not is_nat}
+        return {"clientAffinity": True, "masquerade": not is_nat}
     if algorithm in ("lc", "wlc") and protocol == "tcp":
-        draft.remark(
-            Fate.CHANGED, scheduler, f"for {algorithm} kubevip relays itself, so servers see the holder's address"
-        )
-        return "tcp", {"balance": "leastConnections"}
-    if algorithm not in ("rr", "wrr"):
+        reason = f"backends take turns by weight; `proxy: tcp` has {algorithm}, but hides the client's address"
+        draft.remark(Fate.CHANGED, scheduler, reason)
+    elif algorithm not in ("rr", "wrr"):
         draft.remark(Fate.LOST, scheduler, f"the kernel path has no {algorithm}: backends take turns by weight")
-    return "nft", {"balance": "roundRobin", "masquerade": not is_nat}
+    return {"balance": "roundRobin", "masquerade": not is_nat}
 
 
 def _read_common_check(block: Statement, servers: list[Statement], draft: Draft) -> Section | None:
@@ -123,11 +125,8 @@ def _read_common_check(block: Statement, servers: list[Statement], draft: Draft)
     for statement, check in checks:
         if check != checks[0][1]:
             draft.lose(statement, "all backends get the same check: the first of this virtual server")
-    for server in servers if checks else ():
-        if server.begins("real_server") and not server.take(*_CHECKS):
-            draft.remark(Fate.LOST, server, "all backends get the same check, also this one, which had none")
     if not checks:
-        for unused in block.take("delay_loop", "retry", "connect_timeout", "virtualhost"):
+        for unused in block.take("delay_loop", "retry", "delay_before_retry", "connect_timeout", "virtualhost"):
             draft.remark(Fate.LEFT_OUT, unused, "it paces checks, and none is converted")
     return checks[0][1] if checks else None
 
@@ -139,17 +138,37 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
     kind, port = _CHECKS[check.word(0)], draft.read_integer(check.last("connect_port"), 1, 65535)
     found: Section = {"type": kind, "port": None if port == _read_endpoint(server)[1] else port}
     if check.begins("SMTP_CHECK"):
-        found["expect"] = "220"
+        hello = f"HELO {check.value('helo_name') or 'smtpchecker.keepalived.org'}\r\n"
+        found |= {"expectPattern": "^220", "then": [{"send": hello, "expectPattern": "^250"}, {"send": "QUIT\r\n"}]}
     if kind != "tcp" and (urls := check.take("url")):
         for other in urls[1:]:
             draft.lose(other, "a check requests one path")
         host = urls[0].last("virtualhost") or inherit("virtualhost")
-        status = urls[0].last("status_code")
-        found |= {"path": urls[0].value("path"), "host": host and host.word(1)}
-        found["status"] = draft.read_integer(status, 200, 599, at=1)
-        if status and status.words[2:]:
-            draft.remark(Fate.LOST, status, "a check expects one status, or any of 200 to 399; the first is kept")
+        found["send"] = _write_request(check, urls[0].value("path") or "/", host.word(1) if host else "${backend}")
+        found["host"] = kind == "https" and check.last("enable_sni") and host and host.word(1)
+        found["status"] = _read_status(urls[0].last("status_code"), draft)
     retries = draft.read_integer(inherit("retry", "nb_get_retry"), 0, 99)
     interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
     timeout = draft.read_number(inherit("connect_timeout"), 0, 86400) or 5
-    return without_empty(found) | write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))
+    pause = draft.read_number(inherit("delay_before_retry"), 0, 86400)
+    found |= write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))
+    found["connectTimeout"] = write_wait(timeout, 0.01)
+    found["retryInterval"] = write_wait((1 if kind == "tcp" else 3) if pause is None else pause)
+    return without_empty(found)
+
+
+def _write_request(check: Statement, path: str, host: str) -> str:
+    """Return the request of `HTTP_GET` and `SSL_GET` (check_http.c of keepalived 2.2)."""
+    protocol = check.value("http_protocol").upper()
+    version = "1.1" if protocol == "1.1" else "1.0"
+    closing = "Connection: close\r\n" if protocol in ("1.0C", "1.1") else ""
+    return f"GET {path} HTTP/{version}\r\nUser-Agent: KeepAliveClient\r\n{closing}Host: {host}\r\n\r\n"
+
+
+def _read_status(line: Statement | None, draft: Draft) -> int | str:
+    if line is None:
+        return "200-299"
+    if not (found := re.fullmatch(r"[2-5][0-9][0-9](-[2-5][0-9][0-9])?", " ".join(line.words[1:]))):
+        draft.lose(line, "a check expects one status or one range; it takes 200 to 299 now")
+        return "200-299"
+    return found[0] if found[1] else int(found[0])

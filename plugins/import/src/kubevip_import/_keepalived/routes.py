@@ -1,0 +1,92 @@
+"""Converts the lines of `virtual_routes`, which have the words of `ip route`."""
+
+from __future__ import annotations
+
+import re
+from ipaddress import ip_network
+from typing import TYPE_CHECKING
+
+from kubevip_import._draft import parse_address, without_empty
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._statement import Statement
+
+_TYPES = ("unicast", "blackhole", "unreachable", "prohibit")
+#: The words that take one argument, with kubevip's key for it.
+_KEYS = {
+    "to": "to",
+    "via": "via",
+    "gw": "via",
+    "dev": "interface",
+    "src": "source",
+    "table": "table",
+    "metric": "metric",
+    "preference": "metric",
+    "priority": "metric",
+    "scope": "scope",
+}
+_TABLES = {"main": 254, "default": 253}
+
+
+def read_routes(block: Statement, aliases: Mapping[str, str], draft: Draft) -> Iterator[tuple[Section, bool]]:
+    """Yield each route of an instance, and whether the instance fails with the route's interface.
+
+    :param aliases: the interface for each name of a virtual one.
+    """
+    for entry in block.entries("virtual_routes"):
+        try:
+            route = _read_route(_read_words(entry))
+        except ValueError:
+            draft.lose(entry, "a route has a destination, and one via, dev, src, metric and table by its number")
+            continue
+        if route.get("interface") in aliases:
+            route["interface"] = aliases[route["interface"]]
+        yield route, "interface" in route and "no_track" not in entry.words
+
+
+def _read_words(entry: Statement) -> dict[str, str]:
+    """Return the values of a line by kubevip's keys.
+
+    :raises ValueError: when the line has a key twice, or an unknown word, which looks like a second destination.
+    """
+    said: dict[str, str] = {}
+    words = (it for it in entry.words if it != "no_track")
+    for word in words:
+        key = _KEYS.get(word, "type" if word in _TYPES else "to")
+        if key in said:
+            raise ValueError(word)
+        said[key] = next(words, "") if word in _KEYS else word
+    return said
+
+
+def _read_route(said: Mapping[str, str]) -> Section:
+    """Return a route as the configuration has it.
+
+    :raises ValueError: when kubevip cannot make this route.
+    """
+    addresses = {key: parse_address(said[key]) for key in ("via", "source") if key in said}
+    is_ipv6 = said.get("to") == "default6" or any(it and it.version == 6 for it in addresses.values())
+    default = "::/0" if is_ipv6 else "0.0.0.0/0"
+    to = ip_network(default if said.get("to") in ("default", "default6") else said.get("to", ""), strict=False)
+    kind, interface, table = said.get("type", "unicast"), said.get("interface"), said.get("table", "main")
+    scopes = ("global", "universe") if "via" in said or interface is None else ("global", "universe", "link")
+    if (
+        any(it is None or it.version != to.version for it in addresses.values())
+        or (kind == "unicast") != ("via" in said or interface is not None)
+        or (interface is not None and not re.fullmatch(r"[\w.-]{1,15}", interface, re.ASCII))
+        or said.get("scope", "global") not in scopes
+    ):
+        raise ValueError(to)
+    return without_empty(
+        {
+            "to": str(to),
+            **{key: str(it) for key, it in addresses.items()},
+            "interface": interface,
+            "table": None if table == "main" else _TABLES.get(table) or int(table),
+            "metric": int(said.get("metric", 0)) or None,
+            "type": None if kind == "unicast" else kind,
+        }
+    )
