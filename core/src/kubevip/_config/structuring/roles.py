@@ -40,7 +40,8 @@ def roles_in(form: Any, within: tuple[type, ...] = ()) -> frozenset[Role]:  # An
 
 def find_marked(value: Any, form: Any = None, path: Path = ()) -> Iterator[Marked]:  # Any: a value of any type form
     """Yield the values with a role within an instance of a configuration class, or within a value of type `form`."""
-    if is_class(cls := cast("type[Any]", type(value))):
+    cls: Any = value.__class__  # Any: attrs decides whether it is one of its classes
+    if is_class(cls):
         for field in attrs.fields(attrs.resolve_types(cls)):
             if roles_in(field.type):
                 yield from find_marked(getattr(value, field.name), field.type, (*path, key_of(field)))

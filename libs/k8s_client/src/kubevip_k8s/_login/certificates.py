@@ -30,9 +30,9 @@ def find_certificates(access: Access) -> list[CertificateSource]:
     if not files:
         return [CertificateSource(file=SERVICE_ACCOUNT / "ca.crt", use="ca")]
     documents: dict[Path, Mapping[str, object]] = {}
-    for file in files:
+    for path in files:
         with suppress(OSError):
-            documents[file] = _parse(file.read_bytes())
+            documents[path] = _parse(path.read_bytes())
     current = next(filter(None, (text(it, "current-context") for it in documents.values())), "")
     _, context = _find_entry(documents, "context", access.context or current)
     found: list[CertificateSource] = []
