@@ -6,13 +6,12 @@ a file in memory; all its descriptors stay open. Signals wait until the new one 
 
 from __future__ import annotations
 
-import errno
 import json
 import os
-import sys
 
 from kubevip_keeper._protocol import BEFORE_VARIABLE
 from kubevip_keeper._signals import blocked
+from kubevip_keeper.memory import open_memory
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
@@ -41,17 +40,6 @@ def become(program: str, arguments: Sequence[str], environment: Mapping[str, str
         for fd in descriptors:
             os.set_inheritable(fd, False)
         os.close(file)
-
-
-def open_memory() -> int:
-    """Return the descriptor of a file that is in memory alone.
-
-    :raises OSError: where the system has none.
-    """
-    if sys.platform == "linux":
-        return os.memfd_create("kubevip")
-    else:
-        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
 
 
 def read_state(environment: MutableMapping[str, str]) -> dict[str, Any] | None:

@@ -32,7 +32,7 @@ from kubevip._contract.desired import Kind
 from kubevip.abc import SupportsHandover
 from kubevip.errors import ControlError
 from kubevip_keeper._protocol import HANDOVER_VARIABLE
-from kubevip_keeper._renewal import open_memory
+from kubevip_keeper.memory import open_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, MutableMapping, Sequence

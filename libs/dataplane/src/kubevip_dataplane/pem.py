@@ -11,6 +11,8 @@ import stat
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
+from kubevip_keeper.memory import open_memory
+
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
 
@@ -133,7 +135,7 @@ def opened(files: Sequence[str], contents: Mapping[str, Sequence[str]] | None) -
     with ExitStack() as stack:
         paths: list[str] = []
         for text in texts:
-            copy = stack.enter_context(open(os.memfd_create("pem"), "w", encoding="ascii"))
+            copy = stack.enter_context(open(open_memory(), "w", encoding="ascii"))
             copy.write(text)
             copy.flush()
             paths.append(f"/proc/self/fd/{copy.fileno()}")

@@ -33,6 +33,8 @@ from kubernetes.config import ConfigException
 from kubernetes.config.exec_provider import ExecProvider
 from kubernetes.config.kube_config import CommandTokenSource, ConfigNode, KubeConfigLoader, KubeConfigMerger
 
+from kubevip_keeper.memory import open_memory
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -297,7 +299,7 @@ def _renew_oidc(config: Entry) -> Values:
         trusted = config.pem_text("idp-certificate-authority") or system
     except OSError as error:
         raise ValueError(f"{error.filename}: {error.strerror}") from None
-    os.write(authority := os.memfd_create("kubevip"), trusted.encode())
+    os.write(authority := open_memory(), trusted.encode())
     settings |= {
         "idp-issuer-url": issuer,
         "idp-certificate-authority": f"/proc/self/fd/{authority}",

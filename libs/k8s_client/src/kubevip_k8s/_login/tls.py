@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from kubevip import make_tls_context
+from kubevip_keeper.memory import open_memory
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -53,7 +54,7 @@ def tls_context(credentials: Credentials) -> ssl.SSLContext:
 @contextmanager
 def _in_memory(text: str) -> Generator[str]:
     """Yield the path of a file with `text` that exists only in memory, and only inside the block."""
-    descriptor = os.memfd_create("kubevip")
+    descriptor = open_memory()
     try:
         with os.fdopen(os.dup(descriptor), "w", encoding="ascii") as file:
             file.write(text)

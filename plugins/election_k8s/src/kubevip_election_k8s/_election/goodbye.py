@@ -14,6 +14,7 @@ import socket
 import ssl
 import time
 
+from kubevip_keeper.memory import open_memory
 from kubevip_keeper.tls import make_tls_context
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
@@ -125,7 +126,7 @@ class _Unnamed:
     """A file in memory, by a path of this process: ssl reads certificates from files only."""
 
     def __init__(self, text: str) -> None:
-        self._fd = os.memfd_create("kubevip")
+        self._fd = open_memory()
         os.write(self._fd, text.encode())
 
     def __enter__(self) -> str:
