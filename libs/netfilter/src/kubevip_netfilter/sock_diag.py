@@ -53,9 +53,9 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     Where both ends are here, the next call of each fails with ECONNABORTED. Listening sockets stay, and so do
     connections to the same address on another machine. Blocks while the kernel looks through its connections.
 
-    :raises OSError: EOPNOTSUPP or ENOENT where the kernel cannot do that, EPERM without CAP_NET_ADMIN.
+    :raises OSError: EOPNOTSUPP or ENOENT where the kernel can end none of them, EPERM without CAP_NET_ADMIN.
     """
-    ended, ordered = 0, sorted(addresses, key=lambda address: (address.version, address))
+    errors, ordered = list[int](), sorted(addresses, key=lambda address: (address.version, address))
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for start in range(0, len(ordered), _ADDRESSES_AT_ONCE):
             chunk = ordered[start : start + _ADDRESSES_AT_ONCE]
@@ -63,8 +63,8 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
             lost = {address.packed for address in chunk}
             ends = {each.own for each in found if each.own[0] in lost}
             doomed = [(each.family, each.identity) for each in found if each.own in ends or each.other in ends]
-            ended += _end(netlink, doomed)
-    return ended
+            errors += _end(netlink, doomed)
+    return _count_ended(errors)
 
 
 def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
@@ -77,7 +77,7 @@ def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
         for (own, own_port), (other, port) in pairs
     ]
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        return _end(netlink, doomed)
+        return _count_ended(_end(netlink, doomed))
 
 
 def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
@@ -89,10 +89,12 @@ def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
     :raises OSError: as `end_connections`; EOPNOTSUPP also where the kernel cannot end a socket in this state.
     """
     lost = {address.packed for address in addresses}
+    errors: list[int] = []
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
             listed = [it for part in netlink.dump(_request_for_all(family, _TIME_WAIT)) for it in part]
-            _end(netlink, [(family, body[4:52]) for body in listed if _address(family, body[8:24]) in lost])
+            errors += _end(netlink, [(family, body[4:52]) for body in listed if _address(family, body[8:24]) in lost])
+    _count_ended(errors)
 
 
 def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
@@ -151,11 +153,22 @@ def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     return program
 
 
-def _end(netlink: NetlinkSocket, doomed: Sequence[tuple[int, bytes]]) -> int:
-    """End the sockets with these families and identities; return how many sockets that were."""
+def _end(netlink: NetlinkSocket, doomed: Sequence[tuple[int, bytes]]) -> Sequence[int]:
+    """End the sockets with these families and identities; return the errno of each, 0 where it has ended."""
     requests = (_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, 0, identity) for family, identity in doomed)
-    errors = netlink.apply([message(_DESTROY, REQUEST, 0, request) for request in requests])
+    return netlink.apply([message(_DESTROY, REQUEST, 0, request) for request in requests])
+
+
+def _count_ended(errors: Sequence[int]) -> int:
+    """Return how many sockets were ended.
+
+    ENOENT means that a socket has ended meanwhile. Before Linux 6.0 one that its program has closed gets EOPNOTSUPP, so
+    that errno is a failure only if no socket could be ended.
+
+    :raises OSError: for any other errno.
+    """
+    harmless = (0, errno.ENOENT, errno.EOPNOTSUPP) if 0 in errors else (errno.ENOENT,)
     for error in errors:
-        if error not in (0, errno.ENOENT):  # it has ended meanwhile
+        if error not in harmless:
             raise OSError(error, os.strerror(error))
     return errors.count(0)

@@ -14,6 +14,7 @@ from kubevip.status import read_status
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import FencePolicy
+from kubevip_announce_arp._fence.kernels import find_missing_option
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.frames import probe, read_claim, show
 from kubevip_netfilter.nftables import INET
@@ -75,12 +76,16 @@ def _fence() -> Finding:
     try:
         with NftablesSocket() as netlink:
             netlink.tables(INET)
+        option = find_missing_option()
     except OSError as error:
         return Finding(
             fact=f"nf_tables cannot be used: {error.strerror}",
             consequence=_UNFENCED,
             remedy="modprobe nf_tables",
         )
+    if option:
+        remedy = "load its module, or use a kernel that has it"
+        return Finding(fact=f"the kernel lacks {option}", consequence=_UNFENCED, remedy=remedy)
     return Finding(fact="the kernel has nf_tables, so a process that hangs is silenced")
 
 

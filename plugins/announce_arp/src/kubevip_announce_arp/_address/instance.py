@@ -22,8 +22,10 @@ from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._capabilities import CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
 from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
+from kubevip_announce_arp._fence.kernels import ARP_OPTION, InetWriter, find_missing_option
 from kubevip_announce_arp._fence.layouts import PLACES_KEYS
-from kubevip_announce_arp._fence.tables import FAMILIES, FenceTables, key_of, table_name
+from kubevip_announce_arp._fence.orders import Orders
+from kubevip_announce_arp._fence.tables import FAMILIES, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep import records, will
@@ -31,6 +33,7 @@ from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
 from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
+from kubevip_netfilter.nftables import INET, remove_table
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 
@@ -42,6 +45,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._config import AddressConfig
 
 _logger = logging.getLogger("kubevip.address")
+
+_UNSUPPORTED = (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.ENOENT, errno.EINVAL)
 
 
 @asynccontextmanager
@@ -69,7 +74,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             if adopted and (fence is None or fence.installs):  # new tables know nothing of these addresses
                 adopted, kept = list[Place](), frozenset[records.Ownership]()
                 await to_thread.run_sync(remove_leftovers, host.state_dir, addresses)
-            if fence is None:
+            if reason:
                 lifetime, renew = UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS
                 _logger.warning("unfenced: %s; a process that hangs keeps its addresses for some seconds", reason)
             else:
@@ -145,6 +150,8 @@ def open_fence(
 ) -> tuple[Fence | None, str]:
     """Put the fence of an instance in place and try it; return it, or None and why there is none.
 
+    A fence that does not stop ARP comes with a reason, too.
+
     :param parked: see `Fence.inherit`.
     :param before: the previous process's description of the fence that it left open; None: it left none.
     :raises AnnounceError: when it is required and there is none.
@@ -157,20 +164,44 @@ def open_fence(
         return _unfenced("no right to send its packets on lo (CAP_NET_RAW)", policy)
     if before is not None and (adopted := _adopt_fence(instance, before)) is not None:
         return adopted, ""
-    fence: Fence | None = None
+    keys = [key_of(address) for address in parked]
     try:
-        fence = Fence(WriterSocket(table_name(instance)))
-        fence.inherit(key_of(address) for address in parked)
+        return _install(Fence(WriterSocket(table_name(instance))), instance, keys), ""
+    except FenceError as error:
+        return _unfenced(str(error), policy)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            return _unfenced(_explain(error), policy)
+    return _open_inet_fence(instance, policy, keys)
+
+
+def _open_inet_fence(instance: str, policy: FencePolicy, parked: Sequence[bytes]) -> tuple[Fence | None, str]:
+    """Name the option that the kernel lacks; if it is only the family `arp`, return the rest of the fence with it."""
+    try:
+        option = find_missing_option()
+        reason = f"the kernel lacks {option}" if option else "the kernel's nf_tables is too old: Linux 5.4 is needed"
+        if option != ARP_OPTION or policy is FencePolicy.REQUIRED:
+            return _unfenced(reason, policy)
+        netlink = InetWriter(table_name(instance))
+        fence = _install(Fence(netlink, Orders(netlink, netlink.table, families=(INET,))), instance, parked)
+    except (OSError, FenceError) as error:
+        return _unfenced(_explain(error) if isinstance(error, OSError) else str(error), policy)
+    return fence, f"{reason}, so the fence stops IP traffic but not ARP"
+
+
+def _install(fence: Fence, instance: str, parked: Sequence[bytes]) -> Fence:
+    """Put a fence in place and try it. After an OSError or a FenceError nothing is left of it."""
+    try:
+        fence.inherit(parked)
         fence.install()
         fence.probe()
         fence.install()  # without the group of the probe
-    except (OSError, FenceError) as error:
-        if fence is not None:
-            fence.close_sockets()
+    except (OSError, FenceError):
+        fence.close_sockets()
         with suppress(AnnounceError):
             _remove_tables(table_name(instance))
-        return _unfenced(_explain(error) if isinstance(error, OSError) else str(error), policy)
-    return fence, ""
+        raise
+    return fence
 
 
 def _adopt_fence(instance: str, before: Mapping[str, object]) -> Fence | None:
@@ -196,8 +227,6 @@ def _unfenced(reason: str, policy: FencePolicy) -> tuple[None, str]:
 def _explain(error: OSError) -> str:
     if error.errno in (errno.EPERM, errno.EACCES):
         return "no right to use nf_tables (CAP_NET_ADMIN)"
-    if error.errno in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.ENOENT, errno.EINVAL):
-        return f"the kernel lacks nf_tables or a part of it ({error.strerror}): Linux 5.4 with nft_hash is needed"
     return f"{'the fence' if error.errno == errno.ETIME else 'nf_tables'}: {error.strerror}"
 
 
@@ -261,7 +290,7 @@ def _remove_tables(name: str) -> list[str]:
         with NftablesSocket() as netlink:
             there = [family for family in FAMILIES if netlink.has_table(family, name)]
             if there:
-                netlink.commit(FenceTables(name).remove())
+                netlink.commit(change for family in there for change in remove_table(family, name))
                 return [f"nftables tables arp and inet {name}"]
     except OSError as error:
         if error.errno not in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):  # no nf_tables: nothing to remove

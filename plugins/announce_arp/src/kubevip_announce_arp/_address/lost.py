@@ -35,6 +35,7 @@ _logger = logging.getLogger("kubevip.address")
 GRACE_SECONDS = 0.5
 
 _UNABLE = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, errno.EPERM)
+_NEEDS = " (this needs CAP_NET_ADMIN and CONFIG_INET_DIAG_DESTROY; Linux before 6.0 also refuses closed sockets)"
 
 
 class LostAddresses:
@@ -53,7 +54,7 @@ class LostAddresses:
         self.leaving: list[IPAddress] = []
         """The addresses that are silent, still on their devices, and given to another node."""
         self._changed, self._limiter, self._ending = Event(), CapacityLimiter(1), Lock(fast_acquire=True)
-        self._is_able = True
+        self._has_warned = False  # since the last success
 
     async def run(self) -> None:
         """End the connections of each address that has been away for GRACE_SECONDS, until cancelled."""
@@ -111,26 +112,28 @@ class LostAddresses:
         ended = 0
         try:
             with CancelScope(shield=True):  # bounded by the number of connections
-                ended = await in_background(partial(_tell_and_end, addresses, can_end=self._is_able), self._limiter)
+                ended = await in_background(partial(_tell_and_end, addresses), self._limiter)
         except OSError as error:
-            self._is_able = error.errno not in _UNABLE
-            _logger.warning(
+            _logger.log(
+                logging.DEBUG if self._has_warned else logging.WARNING,
                 "connections of addresses that left this machine cannot be ended: %s%s; programs here that use them "
                 "wait until they time out",
                 error.strerror,
-                "" if self._is_able else " (the kernel needs CONFIG_INET_DIAG_DESTROY, this process CAP_NET_ADMIN)",
+                _NEEDS if error.errno in _UNABLE else "",
             )
+            self._has_warned = True
             return
         if ended:
+            self._has_warned = False
             shown = " ".join(map(str, sorted(addresses, key=str)[:3])) + (" ..." if len(addresses) > 3 else "")
             _logger.info("ended %d connections on this machine: their address has left it, %s", ended, shown)
 
 
-def _tell_and_end(addresses: Collection[IPAddress], *, can_end: bool) -> int:
+def _tell_and_end(addresses: Collection[IPAddress]) -> int:
     """Tickle the clients of addresses, those of kube-proxy among them, and end the sockets; return how many ended."""
     connections = list_connections({address.packed for address in addresses}, Notes.MOST_RECORDS)
     try:
-        return end_connections(addresses) if can_end else 0
+        return end_connections(addresses)
     finally:
         with suppress(OSError):  # without CAP_NET_RAW
             tickle(connections)

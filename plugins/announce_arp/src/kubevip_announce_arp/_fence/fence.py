@@ -14,6 +14,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from kubevip_announce_arp._fence import layouts
+from kubevip_announce_arp._fence.kernels import InetWriter
 from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, FencedGroup, Keys, Renewal
 from kubevip_announce_arp._fence.orders import Orders
 from kubevip_announce_arp._fence.tables import (
@@ -80,6 +81,11 @@ class Fence:
         """How often closed tables were put in place."""
         self.restores = 0
         """How often that was because another program had removed or changed them."""
+
+    @property
+    def stops_arp(self) -> bool:
+        """Whether the fence has its table of the family `arp`."""
+        return not isinstance(self._netlink, InetWriter)
 
     def inherit(self, parked: Iterable[bytes]) -> None:
         """Begin with addresses that a process before this one fenced, and another program keeps on this machine.

@@ -30,6 +30,7 @@ _AT_ONCE = 128
 class Orders:
     """The way by which orders reach the tables called `table`.
 
+    :param families: those of the tables.
     :raises OSError: EPERM without CAP_NET_RAW.
     """
 
@@ -39,9 +40,11 @@ class Orders:
         table: str,
         sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 in the fence's own thread, or in a will
         open_socket: Callable[[int], OrderSocket] = OrderSocket,
+        families: Sequence[int] = FAMILIES,
     ) -> None:
         self._netlink, self._table, self._sleep = netlink, table, sleep
-        self.sockets = [open_socket(family) for family in FAMILIES]
+        self._families = families
+        self.sockets = [open_socket(family) for family in families]
         self._sent: Sequence[int | None] | None = None  # by family; None: an order may be under way
 
     def begin(self, secret: bytes) -> None:
@@ -87,7 +90,7 @@ class Orders:
 
     def _count(self) -> list[int | None]:
         """Return how many orders each table has carried out; None for one that is gone."""
-        return [self._count_in(family) for family in FAMILIES]
+        return [self._count_in(family) for family in self._families]
 
     def _count_in(self, family: int) -> int | None:
         for rule in reversed(self._netlink.rules(family, self._table, DONE)):

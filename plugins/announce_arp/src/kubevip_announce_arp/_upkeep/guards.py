@@ -101,12 +101,13 @@ class FenceState:
     """The state of the fence, as the outcome of each turn of the work shows it.
 
     :param table: the name of the fence's tables; "" without a fence.
-    :param unfenced: why there is no fence; "" with one.
+    :param unfenced: why there is no fence, or one that does not stop ARP; else "".
     """
 
     def __init__(self, table: str, unfenced: str) -> None:
         self._table, self._passing = table, ""
         self.unfenced = unfenced
+        self.has_tables = bool(table)
         self.late_renewals = 0
         """How often the fence silenced addresses for a moment, because their renewal came late."""
 

@@ -188,7 +188,7 @@ class Kernel:
         Return the state for the next process, or the reason for a failure. `until` has the latest end of each group.
         """
         fence = self._fence
-        if fence is None:
+        if fence is None or not fence.stops_arp:
             return "there is no fence to silence them if it fails; restart the daemon"
         try:
             if len(fence.renew(until, seconds).opened) < len(until):

@@ -388,7 +388,7 @@ class AddressReconciler:
             fence_keys=turn.fence_keys,
             put=tuple(held.place for held in putting),
             refresh=tuple(held.place for held in refresh),
-            check=check and not self.fence.unfenced,
+            check=check and self.fence.has_tables,
         )
         return Plan(work, partial(self._finish, work, putting, lowering, before))
 

@@ -1,0 +1,71 @@
+"""Finds out which part of nf_tables a kernel lacks, and writes the fence of a kernel without the family `arp`.
+
+That fence is the table `inet` alone. It stops all packets to an address and neighbour discovery, but not ARP. So the
+node takes the precautions of an unfenced one, too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import translation
+from kubevip_netfilter.nftables import ARP, INET
+from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from kubevip_netfilter.nftables_sets import Sizes
+
+ARP_OPTION = "CONFIG_NF_TABLES_ARP"
+
+#: The options of the kernel that the fence needs, each with a family and rules that need nothing else.
+_NEEDS: Sequence[tuple[str, int, Sequence[bytes]]] = (
+    ("CONFIG_NF_TABLES_INET", INET, ()),
+    ("CONFIG_NFT_HASH", INET, (translation.load_meta(0, nft.META_MARK) + translation.digest(0, 0, 4, 2, 1),)),
+    ("CONFIG_NFT_FIB_INET", INET, (nft.is_for_this_host(),)),
+    (ARP_OPTION, ARP, ()),
+)
+_TRIAL = "kubevip_trial"
+
+
+def find_missing_option() -> str:
+    """Return the first option that the fence needs and the kernel lacks; "" if it has all. No table is left.
+
+    :raises PermissionError: without CAP_NET_ADMIN.
+    """
+    try:
+        netlink = NftablesSocket()
+    except OSError:
+        return "CONFIG_NF_TABLES"
+    with netlink:
+        for option, family, rules in _NEEDS:
+            add, delete = nft.remove_table(family, _TRIAL)
+            try:
+                netlink.commit([add, *nft.add_chain(family, _TRIAL, "trial", rules, nft.hook("filter", 0, 0)), delete])
+            except PermissionError:
+                raise
+            except OSError:
+                return option
+    return ""
+
+
+class InetWriter(WriterSocket):
+    """Writes the tables of a fence, and leaves out all that belongs to the family `arp`."""
+
+    def install(
+        self, families: Sequence[int], changes: Iterable[nft.Change], clearing: Iterable[nft.Change] | None = None
+    ) -> None:
+        """See `WriterSocket.install`."""
+        super().install((INET,), changes, clearing)
+
+    def commit(self, changes: Iterable[nft.Change]) -> None:
+        """See `NftablesSocket.commit`."""
+        if kept := [it for it in changes if it.family == INET]:
+            super().commit(kept)
+
+    def is_intact(self, sizes: Callable[[], Sizes] = dict) -> bool:
+        """See `WriterSocket.is_intact`."""
+        return super().is_intact(lambda: {place: size for place, size in sizes().items() if place[0] == INET})
