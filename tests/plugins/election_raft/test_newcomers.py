@@ -226,7 +226,9 @@ def test_founder_remembers_the_members_after_a_restart() -> None:
     node.meet(process("n2"), FRESH, 0.01)
     again = newcomer(saved=after(node, node.tick(P)))
     assert again.roster.membership is Membership.MEMBER
-    assert again.roster.introduce_to() == Introduction(members=(*born("n1", "n2"), THREE[2]), guests=())
+    assert again.roster.introduce_to() == Introduction(
+        members=(*born("n1", "n2"), THREE[2]), guests=(), knows_subgroups=True
+    )
     assert (
         again.receive_messages(process("n2", disk_id=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P)
         == Ready()

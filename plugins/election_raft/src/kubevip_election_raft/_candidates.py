@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import islice
 
 from anyio import Event, current_time, move_on_after, sleep
@@ -16,6 +16,7 @@ from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Holding, SoftState, Takeover
 from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_TURN
+from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_netfilter.clock import Clock
 
 #: A takeover may be under way for so long, in which no member leads and each keeps its groups.
@@ -51,11 +52,18 @@ class Candidate:
     term: int
     own: str
     _tenure: int = 0
+    _held_group: str = ""
     _until: float = -math.inf
     _cause: Cause | None = None
     _following: Following | None = None
     _offer: Offer | None = None
     _needs_probes: bool = False
+
+    @cached_property
+    def groups(self) -> tuple[str, ...]:
+        """The groups by which this candidacy can lead: its own, and the parent of a subgroup."""
+        group = self.candidacy.group
+        return (group, parent_of(group)) if parent_of(group) else (group,)
 
     @property
     def is_leading(self) -> bool:
@@ -84,8 +92,8 @@ class Candidate:
             self._needs_probes = needs_probes
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
             return
-        leaving = state.leaving.get(self.candidacy.group)
-        placement = state.agreed.placements.get(self.candidacy.group)
+        leaving = next(filter(None, map(state.leaving.get, self.groups)), None)
+        placement = next(filter(None, map(state.agreed.placements.get, self.groups)), None)
         is_elsewhere = placement is not None and placement.process.name != self.own
         following = Following(
             leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,
@@ -95,6 +103,13 @@ class Candidate:
         if following != self._following:
             self._tenure, self._following = 0, following
             self.candidacy.report(following)
+
+    def note_held_group(self, group: str, valid_until: float) -> None:
+        """Note which of `groups` is held. A change between them ends the tenure in good order: no lease was lost."""
+        if self.is_leading and group != self._held_group:
+            self._tenure = 0
+            self.candidacy.report(Following(valid_until=valid_until))
+        self._held_group = group
 
     def _report_leading(self, holding: Holding, offset: float, lease: Lease | None) -> None:
         is_new, valid_until = holding.tenure != self._tenure, holding.until + offset
@@ -167,6 +182,7 @@ class Candidates:
     ) -> None:
         self._own, self._last_terms, self._clock, self._claim = own, last_terms, clock, claim
         self.by_group: dict[str, Candidate] = {}
+        self._by_held_group: dict[str, dict[Candidate, None]] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
         self._queue: dict[Candidate, None] = {}  # the candidacies whose reports wait for a later turn
@@ -195,16 +211,26 @@ class Candidates:
             candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
         )
         candidate.offer()  # made now, not for thousands in one turn
+        for held in candidate.groups:
+            self._by_held_group.setdefault(held, {})[candidate] = None
         if not candidacy.shares_lease:
             self._renewed_by_report[group] = candidate
         try:
             self._report_now((candidate,))
             yield
         finally:
+            for held in candidate.groups:
+                del self._by_held_group[held][candidate]
+                if not self._by_held_group[held]:
+                    del self._by_held_group[held]
             if self.by_group.get(group) is candidate:
                 del self.by_group[group]
                 self._renewed_by_report.pop(group, None)
                 self._last_terms[group] = candidate.term
+
+    def leading_by(self, group: str) -> Collection[Candidate]:
+        """Return the candidacies that lead while this member holds `group`."""
+        return self._by_held_group.get(group, ())
 
     def report_renewal(self, state: SoftState) -> None:
         """Pass on a state in which only the end of the lease has changed."""
@@ -235,7 +261,7 @@ class Candidates:
         for old, new in pairs:
             if old is not new:
                 changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
-        return [candidate for group, candidate in self.by_group.items() if group in changed]
+        return [candidate for candidate in self.by_group.values() if not changed.isdisjoint(candidate.groups)]
 
     def _renew(self, state: SoftState) -> None:
         """Move the end of the shared lease to that of `state`; replace a lease that has run out."""
@@ -249,7 +275,7 @@ class Candidates:
         self._report(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
-        return [candidate for group in groups if (candidate := self.by_group.get(group)) is not None]
+        return [*dict.fromkeys([candidate for group in groups for candidate in self.leading_by(group)])]
 
     def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
         """Report to candidacies; to many of them over several turns, the groups that are held here first.
@@ -260,7 +286,7 @@ class Candidates:
             self._report_now(candidates)
             return
         later = dict.fromkeys(candidate for candidate in candidates if not candidate.is_leading)
-        held = dict.fromkeys(candidate for candidate in later if candidate.candidacy.group in state.holdings)
+        held = dict.fromkeys(candidate for candidate in later if not state.holdings.keys().isdisjoint(candidate.groups))
         self._queue = held | self._queue | later
         self._has_queue.set()
         self._report_now([candidate for candidate in candidates if candidate.is_leading])
@@ -273,11 +299,13 @@ class Candidates:
         for candidate in candidates:
             if self.by_group.get(candidate.candidacy.group) is not candidate:  # it ended while it waited
                 continue
-            holding = state.holdings.get(candidate.candidacy.group)
-            if holding is not None and holding.until <= now:
-                holding = None
-            if holding is not None:
-                self._claim(candidate.candidacy.group)
+            holding = None
+            for group in candidate.groups:
+                if (found := state.holdings.get(group)) is not None and found.until > now:
+                    self._claim(group)
+                    if holding is None:
+                        holding = found
+                        candidate.note_held_group(group, found.until + anyio_now - now)
             candidate.report_leadership(
                 state,
                 holding,

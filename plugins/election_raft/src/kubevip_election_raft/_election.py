@@ -36,6 +36,7 @@ from kubevip_election_raft._consensus.values.sizes import (
     OFFER_SECONDS_PER_GROUP,
     TAKEOVER_SECONDS,
 )
+from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
 from kubevip_election_raft._machine.driver import Driver
@@ -100,6 +101,7 @@ class RaftElection:
         self._marked: object = None
         self._marks: Sequence[str] = ()
         self._is_leaving = False
+        self._may_split = True
         self._offers_changed = Event()
         self._state = Latest(driver.node.state)
         self._renewals = Latencies()
@@ -124,10 +126,19 @@ class RaftElection:
         return self._marks
 
     def why_nobody_leads(self, group: str) -> str:
-        """Say how many members are heard, if those are too few."""
-        if len(self._candidates.by_group) <= MANY_GROUPS or current_time() >= self._explained[0]:  # asked for each
+        """Say how many members are heard, if those are too few; or that no member asks this voter for `group`."""
+        is_candidate = group in self._candidates.by_group
+        is_one_of_many = len(self._candidates.by_group) > MANY_GROUPS or not is_candidate
+        if not is_one_of_many or current_time() >= self._explained[0]:
             self._explained = current_time() + GATHER_SECONDS, self._explain()
-        return self._explained[1]
+        node = self._driver.node
+        if self._explained[1] or is_candidate or not node.roster.is_member:
+            return self._explained[1]
+        return (
+            ""
+            if node.voter.promises.is_promised(group, self._clock.now())
+            else "no running member is a candidate for it"
+        )
 
     async def run(self) -> None:
         """Drive the node until cancelled.
@@ -282,6 +293,9 @@ class RaftElection:
     def changed(self, state: SoftState) -> None:
         """Pass on the node's new state to candidacies and releases."""
         before = self._state.value
+        if self._driver.node.roster.may_split != self._may_split:
+            self._may_split = not self._may_split
+            self._offers_changed.set()
         if state.until > before.until:
             asked_at = self._driver.node.leases.holder.find_request_time(state.until)
             if asked_at is not None:
@@ -371,10 +385,10 @@ class RaftElection:
 
     async def _wait_until_withdrawn(self, group: str) -> None:
         """Return when the addresses of `group` are withdrawn; its candidacy has the report that the tenure ended."""
-        candidate = self._candidates.by_group.get(group)
         if self._previous.may_be_up(group):
             await self._previous.wait_until_down(group)
-        elif candidate is not None:
+            return
+        for candidate in tuple(self._candidates.leading_by(group)):
             await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
@@ -382,6 +396,9 @@ class RaftElection:
         if self._previous.may_be_up(group):  # then the promises of others end it
             return
         await self._releases.release(group)
+        parent = parent_of(group)
+        if parent and not self._candidates.leading_by(parent) and not self._previous.may_be_up(parent):
+            await self._releases.release(parent)
         if self._candidates.by_group:
             self._offers_changed.set()
             return

@@ -217,12 +217,16 @@ class Leases:
         self._send_answers(self._promises.release(self._process, claims, self._log.agreed.placements, now), now)
 
     def on_response(self, sender: Process, response: PromiseResponse, now: float) -> None:
-        """Count a voter's answer, unless the agreed list has another disk under that name."""
+        """Count a voter's answer, unless the agreed list has another disk under that name.
+
+        A voter that knows no subgroups may promise their parent to another process, so it never counts for them.
+        """
         if self._disk_ids.get(sender.name, 0) not in (0, sender.disk_id):
             return
         if response.is_for(self._process):
             self.readiness.record_answer(sender.name, now)
-        self.holder.answer(sender.name, response, now)
+        if self._roster.introductions.knows_subgroups(sender) or not self.holder.claims_subgroups:
+            self.holder.answer(sender.name, response, now)
 
     def try_voters(self) -> None:
         """Send the voters a request without claims, unless this member asks them for promises anyway."""

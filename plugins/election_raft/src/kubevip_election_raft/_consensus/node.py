@@ -27,6 +27,7 @@ from typing import assert_never
 from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.quorum import DELAYS
+from kubevip_election_raft._consensus.choices.subgroups import add_parents
 from kubevip_election_raft._consensus.leases import Leases
 from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
 from kubevip_election_raft._consensus.placing import Placing
@@ -289,6 +290,8 @@ class Node:
     ) -> Ready:
         """Set the groups that this member would hold, and how fit it is for each.
 
+        A member with subgroups has to call this again after an introduction, and when the voters have changed.
+
         :param is_leaving: the member is to keep only the groups that nobody else takes.
         :param promise_seconds: the least length of promises to this member. Its holdings end when that gets longer.
         :param request: not 0: the leader answers with an OffersResponse that repeats it.
@@ -296,6 +299,7 @@ class Node:
         self._begin_step(now)
         self._awake_since = now  # a first offer moves its turn to stand into the past, which is no lateness
         raft, roster, spent = self.raft, self.roster, self.leases.find_spent(self.leases.holder.released)
+        offers = add_parents(offers, may_split=roster.may_split)
         marked = tuple(
             [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
         )
@@ -480,7 +484,7 @@ class Node:
                 self._found_group(now)
                 raft.on_vote(sender, message, now)
             case wire.PreVoteResponse() | wire.VoteResponse():
-                raft.on_vote_response(sender, message, now)
+                self._on_vote_response(sender, message, now)
             case wire.TimeoutNow():
                 raft.on_timeout_now(sender, message, now)
             case wire.Offers():
@@ -491,6 +495,13 @@ class Node:
                 pass  # answers are for the caller, who asked
             case _:
                 assert_never(message)
+
+    def _on_vote_response(self, sender: Process, message: wire.PreVoteResponse | wire.VoteResponse, now: float) -> None:
+        peer, placing = self.roster.peers[sender.name], self.placing
+        known = peer.offers
+        self.raft.on_vote_response(sender, message, now)
+        if placing is not None and known is not None and peer.offers is not known:  # a late vote, with newer offers
+            placing.place_soon(now)
 
     def _on_goodbye(self, sender: Process, now: float, *, is_newest: bool) -> None:
         """Replace a dead process, whose keeper has taken down all its addresses."""

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
+from kubevip_election_raft._consensus.choices.subgroups import select_offers
 from kubevip_election_raft._consensus.choices.watchdog import REVIEW_SECONDS, Watchdog
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Promises
@@ -25,7 +26,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Placement,
     Process,
 )
-from kubevip_election_raft._consensus.values.messages import Offer
+from kubevip_election_raft._consensus.values.messages import Offer, SplitOffers
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 
 #: For so long a group that is placed for the first time waits for a preferred member.
@@ -109,6 +110,8 @@ class Placing:
             soonest = now + self._leader.timing.heartbeat_seconds
             placer.look_at = min(placer.look_at, max(self._spreader.look_at, soonest))
         self._propose_all(split(decided), now)
+        if decided and any(member.split.parents for member in live.values()):  # `select_offers` may choose others now
+            placer.look_at = min(placer.look_at, now + self._leader.timing.heartbeat_seconds)
         return bool(decided)
 
     def place_and_send(self, now: float) -> None:
@@ -208,8 +211,8 @@ class Placing:
             if (failed_at := max(member.failed_at, self.watchdog.failed_at(member.process))) > -math.inf:
                 live[name] = evolve(member, failed_at=failed_at, is_overloaded=True)
         for name in roster.witnesses & live.keys():  # the log decides, not the member's own file
-            live[name] = evolve(live[name], offers=_NOTHING, preferring=())
-        return live
+            live[name] = evolve(live[name], offers=_NOTHING, preferring=(), split=SplitOffers())
+        return select_offers(live, self.placer.wanted)
 
     def _find_gone(self, now: float) -> frozenset[str]:
         """Return the members that are not there."""

@@ -19,7 +19,7 @@ from itertools import groupby, islice
 from attrs import define, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
-from kubevip_election_raft._consensus.values.messages import Offer, Offers
+from kubevip_election_raft._consensus.values.messages import Offer, Offers, SplitOffers
 from kubevip_election_raft._consensus.values.sizes import (
     FEW_MEMBERS,
     FEW_NEW_GROUPS,
@@ -79,6 +79,7 @@ class LiveMember:
     process: Process
     offers: Mapping[str, Offer] = field(factory=dict[str, Offer])
     preferring: Sequence[Offer] = ()  # the offers whose groups prefer certain members
+    split: SplitOffers = field(factory=SplitOffers)
     is_leaving: bool = False
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
@@ -98,6 +99,7 @@ class LiveMember:
             process=process,
             offers=offers.by_group,
             preferring=offers.preferring,
+            split=offers.split,
             is_leaving=offers.is_leaving,
             is_overloaded=offers.is_overloaded,
             failed_at=math.inf if offers.lacks_quorum else -math.inf,

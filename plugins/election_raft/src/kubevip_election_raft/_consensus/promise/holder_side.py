@@ -29,6 +29,7 @@ from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeover
 from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
+from kubevip_election_raft._consensus.values.subgroups import SEPARATOR
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
 #: A request names the groups that have had no lease for so long.
@@ -227,6 +228,11 @@ class Holder:
             lots = self._lots.by_group
             self._claims = tuple([lot.claims[group] for group, lot in lots.items() if not lot.is_leaving])
         return self._claims
+
+    @property
+    def claims_subgroups(self) -> bool:
+        """Whether any of `claims` is for a subgroup."""
+        return any(SEPARATOR in claim.group for claim in self.claims)
 
     def ask(self, now: float) -> PromiseRequest | None:
         """Return the request of a new round; None without anything to ask for. Nothing of it was sent before `now`."""

@@ -5,6 +5,8 @@ and every older grant is refused, the voter itself included. It ends when it has
 when the process itself, or its keeper, reported that the addresses are withdrawn. Promises are not on disk; a voter
 that starts gives none for as long as the longest it may have given before.
 
+A promise of a parent binds the voter for all its subgroups, and a promise of a subgroup binds it for the parent.
+
 The holder's side is in `holder_side`. Two majorities share a voter, and it is bound to one process at a time.
 Nothing else is needed for safety: terms, votes, and the log are about who should hold.
 
@@ -27,6 +29,7 @@ from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, Member, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
 from kubevip_election_raft._consensus.values.sizes import ANSWER_SECONDS_PER_CLAIM, FEW_RECORDS
+from kubevip_election_raft._consensus.values.subgroups import SEPARATOR, parent_of
 from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECONDS
 
 
@@ -131,6 +134,12 @@ class Promises:
         """Return the process to which `group` is promised."""
         promise = self._given.get(group)
         return promise.to if promise is not None and promise.until > now else None
+
+    def is_promised(self, group: str, now: float) -> bool:
+        """Return whether any process has a promise for `group`, for its parent, or for one of its subgroups."""
+        if self.holder(group, now) or self.holder(parent_of(group), now):
+            return True
+        return not parent_of(group) and any(self.holder(it, now) for it in self._given if parent_of(it) == group)
 
     def is_dead(self, process: Process) -> bool:
         """Return whether its keeper, or that of a later run of the member, said goodbye for it."""
@@ -267,13 +276,14 @@ class Promises:
         Neighbours with the same grant, placement and earlier promise are judged once, and share the new promise.
         """
         process, given, refused = granted.process, self._given, dict[str, float]()
+        overlaps = self._find_overlaps(process, claims, now)
 
-        def facts_of(claim: Claim) -> tuple[Grant, Placement | None, Promise | None]:
-            return claim.grant, agreed.get(claim.group), given.get(claim.group)
+        def facts_of(claim: Claim) -> tuple[Grant, Placement | None, Promise | None, float | None]:
+            return claim.grant, agreed.get(claim.group), given.get(claim.group), overlaps.get(claim.group)
 
-        for (grant, placement, before), run in groupby(claims, facts_of):
+        for (grant, placement, before, overlap), run in groupby(claims, facts_of):
             alike = {claim.group: claim for claim in run}
-            if (wait := self._find_refusal_seconds(process, grant, placement, before, now)) is not None:
+            if (wait := overlap or self._find_refusal_seconds(process, grant, placement, before, now)) is not None:
                 refused |= dict.fromkeys(alike, min(wait, LONGEST_PROMISE_SECONDS))
             elif (
                 before is not None and before.until > granted.period.until
@@ -283,6 +293,19 @@ class Promises:
                 given |= dict.fromkeys(alike, Promise(to=process, grant=grant, period=granted.period))
                 granted.covered |= alike
         return refused
+
+    def _find_overlaps(self, process: Process, claims: Sequence[Claim], now: float) -> dict[str, float]:
+        """Return the groups whose parent or subgroup is promised to another process, each with the seconds left."""
+        if not claims:
+            return {}
+        pairs = [(parent_of(group), group) for group in self._given if SEPARATOR in group]
+        pairs += [(claim.group, parent_of(claim.group)) for claim in claims if SEPARATOR in claim.group]
+        overlaps: dict[str, float] = {}
+        for group, relative in pairs:
+            promise = self._given.get(relative)
+            if promise is not None and promise.until > now and promise.to != process:
+                overlaps[group] = max(overlaps.get(group, 0.0), promise.until - now)
+        return overlaps
 
     def _find_refusal_seconds(
         self, process: Process, grant: Grant, agreed: Placement | None, before: Promise | None, now: float

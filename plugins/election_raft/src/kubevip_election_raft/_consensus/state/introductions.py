@@ -132,6 +132,11 @@ class Introductions:
         met = self._met.get(name)
         return met.introduction.guests is not None if met is not None else None
 
+    def knows_subgroups(self, process: Process) -> bool:
+        """Return whether this very process has said that it knows subgroups."""
+        met = self._met.get(process.name)
+        return met is not None and met.introduction.knows_subgroups and met.process == process
+
     def find(self, name: str) -> ReceivedIntroduction | None:
         """Return the newest introduction under `name`; None if no such machine came."""
         return self._met.get(name)

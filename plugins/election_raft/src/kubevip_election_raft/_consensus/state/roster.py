@@ -165,6 +165,12 @@ class Roster:
         """Whether another voter would lead, by its last offers."""
         return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
 
+    @property
+    def may_split(self) -> bool:
+        """Whether subgroups may be offered: no voter is known to run a release without them."""
+        met = map(self.introductions.find, self.other_voters)
+        return all(it is None or it.introduction.knows_subgroups for it in met)
+
     def position_of(self, name: str) -> int:
         """Return the index of `name` among the voters; any other name comes last."""
         return self.members.index(name) if name in self.members else len(self.members)
@@ -206,11 +212,12 @@ class Roster:
         is_outside = not self.is_member or (is_doubtful and self.most_voters > 0)
         guests = (own,) if own is not None and is_outside else ()
         if self.is_new:
-            return Introduction(has_state=False, members=self.introductions.listed, guests=guests)
+            return Introduction(has_state=False, members=self.introductions.listed, guests=guests, knows_subgroups=True)
         if peer in self.guests and peer != self.process.name:
             guests = (*guests, self.guests[peer])
         members = tuple(self.introductions.located(record) for record in self.records)
-        return Introduction(members=members, members_index=self._log.agreed.members_index, guests=guests)
+        index = self._log.agreed.members_index
+        return Introduction(members=members, members_index=index, guests=guests, knows_subgroups=True)
 
     def object_to(self, introduction: Introduction | None) -> str:
         """Say why this member cannot work with the sender of `introduction`; "" if it can.

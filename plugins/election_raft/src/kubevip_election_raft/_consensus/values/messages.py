@@ -24,6 +24,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Snapshot,
     within,
 )
+from kubevip_election_raft._consensus.values.subgroups import parent_of
 
 __all__ = ["Entry", "Grant", "HardState", "Process", "Snapshot"]
 
@@ -43,13 +44,14 @@ class Introduction:
     `has_state`: it was part of a group, so there is one. Then `members` are those that its log names last, and
     `members_index` is the newest entry that set them and is known to be agreed on; otherwise `members` are those that
     its configuration lists. `guests` are the sender and the receiver, as far as they do not vote; None: the sender runs
-    a release that knows no guests.
+    a release that knows no guests. `knows_subgroups`: as a voter it keeps parents and subgroups apart.
     """
 
     has_state: bool = True
     members: tuple[MemberRecord, ...] = ()
     members_index: int = field(default=0, validator=COUNT)
     guests: tuple[MemberRecord, ...] | None = None
+    knows_subgroups: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:
@@ -158,6 +160,15 @@ class Offer:
 
 
 @frozen(kw_only=True)
+class SplitOffers:
+    """The `parents` of the subgroups that a member offers, and both ways to read its offers; empty without any."""
+
+    parents: frozenset[str] = frozenset()
+    without_parents: Mapping[str, Offer] = field(factory=dict[str, Offer])
+    without_subgroups: Mapping[str, Offer] = field(factory=dict[str, Offer])
+
+
+@frozen(kw_only=True)
 class Offers:
     """All offers of the sending process; `version` counts up as it changes.
 
@@ -182,6 +193,18 @@ class Offers:
     def preferring(self) -> tuple[Offer, ...]:
         """The offers whose groups prefer certain members."""
         return tuple([offer for offer in self.offers if offer.prefer])
+
+    @cached_property
+    def split(self) -> SplitOffers:
+        """The offers as far as subgroups are concerned."""
+        parents = frozenset(filter(None, map(parent_of, self.by_group)))
+        if not parents:
+            return SplitOffers()
+        return SplitOffers(
+            parents=parents,
+            without_parents={it.group: it for it in self.offers if it.group not in parents},
+            without_subgroups={it.group: it for it in self.offers if not parent_of(it.group)},
+        )
 
 
 @frozen(kw_only=True)

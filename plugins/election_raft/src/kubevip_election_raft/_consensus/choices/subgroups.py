@@ -1,0 +1,53 @@
+"""Decides whether parents or their subgroups are placed. Safety does not depend on that, but on the voters.
+
+A member offers the parent of its subgroups, too. The leader places the parents while any member offers a parent without
+subgroups, and the subgroups otherwise. It places the new groups before it removes the old ones, so the next holders
+wait at the voters already when the addresses are released.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Container, Iterable, Mapping
+
+from attrs import evolve
+
+from kubevip_election_raft._consensus.choices.placement import LiveMember
+from kubevip_election_raft._consensus.values.messages import Offer
+from kubevip_election_raft._consensus.values.subgroups import parent_of
+
+
+def add_parents(offers: Iterable[Offer], *, may_split: bool) -> list[Offer]:
+    """Return a member's offers with one for each parent, whose fitness is the mean of its subgroups.
+
+    :param may_split: whether all voters know subgroups. If not, the subgroups are left out.
+    """
+    offers, fitness = tuple(offers), defaultdict[str, list[int]](list)
+    for offer in offers:
+        if parent := parent_of(offer.group):
+            fitness[parent].append(offer.fitness)
+    kept = [it for it in offers if it.group not in fitness and (may_split or not parent_of(it.group))]
+    return kept + [Offer(group=parent, fitness=math.ceil(sum(each) / len(each))) for parent, each in fitness.items()]
+
+
+def select_offers(live: Mapping[str, LiveMember], placed: Container[str]) -> Mapping[str, LiveMember]:
+    """Return the members with only those offers that are to be placed, or to stay placed for now."""
+    parents = {parent for member in live.values() for parent in member.split.parents}
+    if not parents:
+        return live
+    if any(it in member.offers for member in live.values() for it in parents - member.split.parents):
+        if not all(it in placed for it in parents):
+            return live
+        return {name: _with_offers(member, member.split.without_subgroups) for name, member in live.items()}
+    if any(it in placed for it in parents) and not _are_subgroups_placed(live.values(), placed):
+        return live
+    return {name: _with_offers(member, member.split.without_parents) for name, member in live.items()}
+
+
+def _are_subgroups_placed(members: Iterable[LiveMember], placed: Container[str]) -> bool:
+    return all(it in placed for member in members if not member.is_leaving for it in member.offers if parent_of(it))
+
+
+def _with_offers(member: LiveMember, offers: Mapping[str, Offer]) -> LiveMember:
+    return evolve(member, offers=offers) if member.split.parents else member
