@@ -134,12 +134,13 @@ class Cluster:
         self._server, self._directory = server, directory
         self._kubeconfig = server.kubeconfig.with_name("pods.conf")
         self._mounted: dict[str, str] = {}  # by node, the ConfigMap of its Pod
+        self._by_sub_path: set[str] = set()
         for name in lab.nodes:
             known = [{"type": "InternalIP", "address": str(lab.network.hosts[name].address)}]
             self.api.create(NODES, "", metadata={"name": name}, status={"addresses": known})
 
     def apply(self, objects: Sequence[Any]) -> None:
-        """Apply a manifest. Pods that run see a change of their ConfigMap, as the kubelet has it."""
+        """Apply a manifest. Pods that run see a change of their ConfigMap, unless they mount it by subPath."""
         self.objects = objects
         self.api.apply(objects)
         if not self._kubeconfig.exists():
@@ -147,13 +148,16 @@ class Cluster:
             settings = yaml.safe_load(self._server.kubeconfig.read_text())
             settings["users"][0]["user"]["token"] = json.loads(granted)["status"]["token"]
             self._kubeconfig.write_text(json.dumps(settings))
-        for node in self._mounted:
+        for node in self._mounted.keys() - self._by_sub_path:
             self._write_configuration(node)
 
     def start_pod(self, node: str, python: str = sys.executable) -> None:
         """Start the DaemonSet's Pod on a node; the interpreter stands for its image."""
-        volumes = self.objects[-1]["spec"]["template"]["spec"]["volumes"]
-        (self._mounted[node],) = (it["configMap"]["name"] for it in volumes if "configMap" in it)
+        spec = self.objects[-1]["spec"]["template"]["spec"]
+        (self._mounted[node],) = (it["configMap"]["name"] for it in spec["volumes"] if "configMap" in it)
+        self._by_sub_path.discard(node)
+        if any("subPath" in it for it in spec["containers"][0]["volumeMounts"]):
+            self._by_sub_path.add(node)
         state = self.pods.state[node] = self._directory / node
         state.mkdir(mode=0o700, exist_ok=True)
         arguments = ["run", "--config", str(self._write_configuration(node)), "--node", node, "--state-dir", str(state)]

@@ -1,8 +1,9 @@
 """What Services of the policy Local ask of the API, and how long each is silent when a node dies while the API is away.
 
 `make bench-services`, or python benchmarks/services.py [--json FILE] [--rounds N] [--services N] [--away HOW ...]
-[--seconds N]. Three nodes of the lab run what `kubevip manifest daemonset --services` says, with its rights, beside
-kube-apiserver and etcd; every Service has an endpoint on each node. Writes are those to Leases that the server counts.
+[--seconds N] [--spread]. Three nodes of the lab run what `kubevip manifest daemonset --services` says, with its rights,
+beside kube-apiserver and etcd; every Service has an endpoint on each node. Writes are those to Leases that the server
+counts. With `--spread` the manifest has that option, and the Services have the policy Cluster.
 
 The API is away in three ways: frozen (SIGSTOP), stopped (its port is closed), refusing (403 to all that the Pods ask).
 Meanwhile a client asks all addresses once a second. An address was given up unless one node has held it all the time.
@@ -147,10 +148,10 @@ def measure_away(cluster: Cluster, pinger: Pinger, how: str, options: argparse.N
     return rows
 
 
-def seconds_until_served(cluster: Cluster, number: int) -> float:
+def seconds_until_served(cluster: Cluster, number: int, policy: str) -> float:
     """Make one more Service, and wait until its address answers."""
     began = time.monotonic()
-    cluster.api.add_services([number], cluster.lab.nodes)
+    cluster.api.add_services([number], cluster.lab.nodes, policy)
     with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number]) as pinger:
         wait_for(pinger, "the address of a new Service", lambda: not pinger.due)
         return pinger.came[0] - began
@@ -168,8 +169,9 @@ def with_timing(objects: list[Any], timing: str) -> list[Any]:
 def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
     with open_cluster(directory, options.nodes) as cluster:
         api, count = cluster.api, options.services
-        api.add_services(range(count), cluster.lab.nodes)
-        cluster.apply(with_timing(manifest(), options.timing))
+        policy = "Cluster" if options.spread else "Local"
+        api.add_services(range(count), cluster.lab.nodes, policy)
+        cluster.apply(with_timing(manifest("--spread" if options.spread else "--no-spread"), options.timing))
         cluster.pods.services = count
         for node in cluster.lab.nodes:
             cluster.start_pod(node)
@@ -182,15 +184,19 @@ def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
             is_quiet = api.leases() == before  # the server renews one of its own
             written = 0.0 if is_quiet else (api.lease_writes() - writes) / REST_SECONDS
             rows = [row(f"{count} Services: writes to Leases", [written], "/s")]
+            wait_until_spread(cluster, pinger)
+            rows.append(row("addresses of a node", [*Counter(pinger.holders).values()], "addresses"))
             for number, how in enumerate(options.away, count):
                 rows += measure_away(cluster, pinger, how, options)
-                rows.append(row(f"API no longer {how}: a new Service", [seconds_until_served(cluster, number)], "s"))
+                seconds = seconds_until_served(cluster, number, policy)
+                rows.append(row(f"API no longer {how}: a new Service", [seconds], "s"))
         return [asdict(each) for each in rows]
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=1)
     parser.add_argument("--services", type=int, default=150)
+    parser.add_argument("--spread", action="store_true", help="spread Services of the policy Cluster")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--away", choices=list(AWAY), nargs="*", default=list(AWAY), help="how the API is away")
     parser.add_argument("--seconds", type=float, default=10.0, help="for how long, before a node crashes")

@@ -1,9 +1,11 @@
 """A rolling update from Pods that elect by Leases to Pods that elect among themselves: silences, and two holders.
 
-`make bench-update`, or python benchmarks/update.py [--json FILE] [--before PYTHON]. The interpreter PYTHON has the
+`make bench-update`, or python benchmarks/update.py [--json FILE] [--before PYTHON] [--spread]. PYTHON has the
 kubevip that prints the first manifest and runs the first Pods: an earlier release, or by default this one. Three nodes
 serve five Services of the policy Cluster and five of the policy Local. The new manifest is applied, and each Pod is
 replaced when the one before is ready. A client asks each address every 4 ms, and all nodes at once every 10 ms.
+
+With `--spread` the first Pods elect by raft, too. The update switches spreading on, and a second one goes back.
 
 Needs root, and `make apiserver` once.
 """
@@ -36,16 +38,36 @@ SHOW = Lines()
 PAUSE_SECONDS = 5.0
 
 
-def replace_pod(cluster: Cluster, pinger: Pinger, node: str) -> None:
+def replace_pod(cluster: Cluster, pinger: Pinger, node: str, python: str) -> None:
     daemon = cluster.pods.daemons[node]
     send(daemon.tree()[:1], signal.SIGTERM)
     wait_for(pinger, f"the Pod of {node} to end", lambda: daemon.pid is None)
-    cluster.start_pod(node)
+    cluster.start_pod(node, python)
     wait_for(pinger, f"the Pod of {node} to be ready", lambda: not unready(cluster.status(node)))
 
 
-def run(directory: Path, before: str) -> list[dict[str, Any]]:
-    old, new = manifest("--election", "k8s", "--local-policy", python=before), manifest("--local-policy")
+def update(cluster: Cluster, pinger: Pinger, objects: list[Any], python: str, title: str = "") -> list[Row]:
+    cluster.apply(objects)
+    pinger.begin(time.monotonic())
+    for node in cluster.lab.nodes:
+        pinger.pump(PAUSE_SECONDS)
+        SHOW.report_progress(f"{pinger.unanswered()} addresses are silent; replacing the Pod of {node}")
+        replace_pod(cluster, pinger, node, python)
+    wait_for(pinger, "all addresses again", lambda: not pinger.unanswered() and not cluster.pods.trouble())
+    pinger.pump(PAUSE_SECONDS)
+    silences = [1000 * gap for gap in pinger.gaps]
+    return [
+        row(f"{title}policy Cluster: longest silence of an address", silences[:EACH], "ms"),
+        row(f"{title}policy Cluster: held by", [len(set(pinger.holders[:EACH]))], "nodes"),
+        row(f"{title}policy Local: longest silence of an address", silences[EACH:], "ms"),
+        row(f"{title}answered by two nodes", [len(pinger.doubles)], "probes"),
+        row(f"{title}the client itself was late", [1000 * pinger.late_seconds], "ms"),
+    ]
+
+
+def run(directory: Path, before: str, *, spreads: bool) -> list[dict[str, Any]]:
+    old = manifest(python=before) if spreads else manifest("--election", "k8s", "--local-policy", python=before)
+    new = manifest("--spread" if spreads else "--local-policy")
     with open_cluster(directory, 3) as cluster:
         nodes = cluster.lab.nodes
         cluster.api.add_services(range(EACH), nodes, "Cluster")
@@ -57,29 +79,18 @@ def run(directory: Path, before: str) -> list[dict[str, Any]]:
         become_punctual()
         with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(2 * EACH)]) as pinger:
             wait_for(pinger, "all addresses", lambda: not pinger.due)
-            cluster.apply(new)
-            pinger.begin(time.monotonic())
-            for node in nodes:
-                pinger.pump(PAUSE_SECONDS)
-                SHOW.report_progress(f"{pinger.unanswered()} addresses are silent; replacing the Pod of {node}")
-                replace_pod(cluster, pinger, node)
-            wait_for(pinger, "all addresses again", lambda: not pinger.unanswered() and not cluster.pods.trouble())
-            pinger.pump(PAUSE_SECONDS)
-            silences = [1000 * gap for gap in pinger.gaps]
-            rows = [
-                row("policy Cluster: longest silence of an address", silences[:EACH], "ms"),
-                row("policy Local: longest silence of an address", silences[EACH:], "ms"),
-                row("answered by two nodes", [len(pinger.doubles)], "probes"),
-                row("the client itself was late", [1000 * pinger.late_seconds], "ms"),
-            ]
+            rows = update(cluster, pinger, new, sys.executable)
+            if spreads:
+                rows += update(cluster, pinger, old, before, "back: ")
         return [asdict(each) for each in rows]
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=1)
     parser.add_argument("--before", metavar="PYTHON", default=sys.executable, help="the interpreter of the old Pods")
+    parser.add_argument("--spread", action="store_true", help="switch spreading on, and off again")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="an empty folder for logs and state")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as created:
-        results: Any = sandbox.call(partial(run, given.keep or Path(created), given.before))
+        results: Any = sandbox.call(partial(run, given.keep or Path(created), given.before, spreads=given.spread))
         publish([Row(**each) for each in results], given.json)

@@ -248,7 +248,7 @@ def preference_counts_only_for_its_services(site):
     advertise(site, "some", serviceSelectors=selecting(app="a"), preferredNodeSelectors=[preferring(name=second)])
     serve(site, B, "matched", labels={"app": "a"})
     site.expect_holder(B, second)
-    site.expect(lambda: {it["group"] for it in site.status(first)["vips"] if it["address"] == A}, {"services"})
+    site.expect(lambda: {it["group"] for it in site.status(first)["vips"] if it["address"] == A}, {"services+1"})
 
 
 @scenario(CHOICES)

@@ -26,11 +26,12 @@ from tests.integration.test_kubernetes import (
     manifests,
     run_daemonset,
     service,
+    slice_of,
     status,
 )
 
 from kubevip._cli.status import unready
-from kubevip_k8s import NODES, SERVICES
+from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER
 from kubevip_k8s.testing import CLUSTER_ROLES, ROLES
 from kubevip_lab._network import sandbox
@@ -56,6 +57,10 @@ def update(directory: Path, subject: Kubevip, kubectl: Kubectl, pinger: Pinger) 
         if (resource := {"Role": ROLES, "ClusterRole": CLUSTER_ROLES}.get(each["kind"])) is not None:
             metadata = each["metadata"]
             kubectl.change(resource, metadata.get("namespace", ""), metadata["name"], {"rules": each["rules"]})
+    replace_pods(directory, subject, pinger, printed)
+
+
+def replace_pods(directory: Path, subject: Kubevip, pinger: Pinger, printed: list[Any]) -> None:
     for node, daemon in subject.daemons.items():
         assert daemon.pid is not None
         os.kill(daemon.pid, signal.SIGTERM)
@@ -63,6 +68,11 @@ def update(directory: Path, subject: Kubevip, kubectl: Kubectl, pinger: Pinger) 
         configure(directory, subject, node, printed)
         daemon.start()
         eventually(lambda node=node: pinger.pump(0.2) or not unready(status(subject, node)), f"{node} to be ready")
+
+
+def count_voters(subject: Kubevip) -> int:
+    members = [row for it in status(subject, "n1")["elections"] for row in it.get("members") or ()]
+    return sum(row["state"] in ("leader", "follower") for row in members)
 
 
 def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
@@ -80,9 +90,6 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
                 found = status(subject, node)["elections"]
                 return found[0] if found else {}
 
-            def voters() -> int:
-                return sum(row["state"] in ("leader", "follower") for row in election().get("members") or ())
-
             kubectl.create(SERVICES, "shop", service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=VIP))
             eventually(holders, "a holder by the Lease")
             with open_pinger(lab.client, [ip_address(VIP)]) as pinger:
@@ -91,7 +98,7 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
                 update(tmp_path, subject, kubectl, pinger)
                 eventually(lambda: pinger.pump(0.2) or holders(), "a holder by raft")
                 seen["two holders"] = pinger.doubles
-            eventually(lambda: voters() == 3, "three that vote")
+            eventually(lambda: count_voters(subject) == 3, "three that vote")
             lines = [line for daemon in subject.daemons.values() for line in daemon.last_lines(1000)]
             seen["warnings of those that join"] = [it for it in lines if " WARNING " in it and "not a member" in it]
             (cordoned,) = eventually(holders, "a holder")
@@ -131,3 +138,43 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
         "news": 1,
         "one holder": 1,
     }
+
+
+def test_spreading_is_switched_without_two_holders(tmp_path: Path) -> None:
+    """It is switched on and off again. Afterwards Events tell of an endpoint without kubevip, and of a lost quorum."""
+    plain, spread = (manifests("daemonset", "--services", "--timing", "relaxed", *it) for it in ((), ("--spread",)))
+    wanted = [ip_address(VIP) + number for number in range(6)]
+
+    def install(network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
+        return run_daemonset(network, plan, tmp_path, kubectl, plain)
+
+    def body() -> list[float]:
+        with cluster_of(3, tmp_path, install, is_fake=True) as (lab, subject, kubectl):
+            for number, address in enumerate(wanted):
+                asked = service(f"web{number}", ("http", 80), type="LoadBalancer", loadBalancerIP=str(address))
+                kubectl.create(SERVICES, "shop", asked)
+            local = {"type": "LoadBalancer", "loadBalancerIP": "10.77.0.110", "externalTrafficPolicy": "Local"}
+            kubectl.create(SERVICES, "shop", service("local", ("http", 80), **local))
+            endpoints = slice_of("local", "http", "10.244.9.2")
+            endpoints["endpoints"][0]["nodeName"] = "n9"
+            kubectl.create(ENDPOINT_SLICES, "shop", endpoints)
+
+            with open_pinger(lab.client, wanted) as pinger:
+
+                def count_holders() -> int:
+                    pinger.pump(0.2)
+                    return 0 if pinger.unanswered() else len(set(pinger.holders))
+
+                eventually(lambda: count_holders() == 1, "one holder of all addresses")
+                eventually(lambda: count_voters(subject) == 3, "three that vote")
+                replace_pods(tmp_path, subject, pinger, spread)
+                eventually(lambda: count_holders() > 1, "spread addresses")
+                replace_pods(tmp_path, subject, pinger, plain)
+                eventually(lambda: count_holders() == 1, "one holder again")
+            eventually(lambda: kubectl.told("NoHolder", "on a node with an endpoint (n9)"), "an Event of the endpoint")
+            for node in ("n2", "n3"):
+                subject.daemons[node].kill()
+            eventually(lambda: kubectl.told("NoHolder", f"{VIP} has no known holder"), "an Event of the quorum")
+            return pinger.doubles
+
+    assert sandbox.call(body) == []

@@ -9,13 +9,14 @@ from random import Random
 
 import pytest
 import yaml
-from tests.packaging.helm import helm_command, needs_helm, write_chart
+from tests.packaging.helm import ROOT, helm_command, needs_helm, write_chart
 
 from kubevip import __version__
 from kubevip._cli.main import main
 
 pytestmark = [needs_helm, pytest.mark.slow]
 
+RELEASED = ROOT / "tests/plugins/control_plane/released"
 PEER = {"address": "192.168.0.1", "asn": 4200000000}
 BGP = "--bgp-as 65001 --bgp-peer 192.168.0.1=4200000000"
 #: Each row has values that exclude one another, each with its options.
@@ -42,6 +43,7 @@ ROWS = [
     [({"metrics": True}, "--metrics")],
     [({"interface": "eth1.7"}, "--interface eth1.7")],
     [({"lastResort": True}, "--last-resort")],
+    [({"spread": True}, "--spread"), ({"spread": False}, "--no-spread")],
     [({"onlyServicePorts": True}, "--only-service-ports")],
     [
         (
@@ -84,6 +86,7 @@ def objects_of(text):
     digest = pod["metadata"]["annotations"].pop("kubevip.io/config-digest")
     assert digest == sha256(data["config.yaml"].encode()).hexdigest()[:8]
     data["config.yaml"] = yaml.safe_load(data["config.yaml"])
+    pod["spec"]["containers"][0].setdefault("imagePullPolicy", "IfNotPresent")  # as the API server does
     return found
 
 
@@ -106,12 +109,46 @@ def test_helm_template_equals_kubevip_manifest(chart, capsys):
             option = printed.err.split(": ")[1]  # go on without it
             key = next(key for some, text in choice if text.split()[0] == option for key in some)
             del values[key]
-            options = [it for it in options if it not in (option, "123")]
+            options = [it for it in options if it != option and (option, it) != ("--metallb", "123")]
             if "vip" in values and not values.keys() & {"pools", "existingPools", "metallb"}:
                 options = [it for it in options if it != "--services"]
         assert objects_of(rendered.stdout) == objects_of(printed.out), options
         compared += 1
     assert compared > 20
+
+
+def fields_of(value, path=()):
+    """Yield the path of each field; the items of a list go by their names, as the API server merges them."""
+    if isinstance(value, list):
+        value = {it["name"]: it for it in value if isinstance(it, dict) and "name" in it}
+    for key, item in value.items() if isinstance(value, dict) else ():
+        yield (*path, key)
+        yield from fields_of(item, (*path, key))
+
+
+@pytest.mark.parametrize(
+    ("released", "values"),
+    [
+        ("19-services", {}),
+        ("20-services", {}),
+        ("20-pool", {"pools": {"global": "10.0.0.0/29"}}),
+        ("", {}),
+    ],
+)
+def test_chart_writes_each_field_of_an_earlier_daemonset(chart, released, values, capsys):
+    """Helm keeps the other fields of an object that it takes over. Earlier releases named the image `kubevip`."""
+    main(["manifest", "daemonset", "--services", "--image", "kubevip:0.1.0"])
+    earlier = (RELEASED / f"{released}.yaml").read_text() if released else capsys.readouterr().out
+    before, after = (
+        {field for it in yaml.safe_load_all(text) if it and it["kind"] == "DaemonSet" for field in fields_of(it)}
+        for text in (earlier, template(chart, values).stdout)
+    )
+    assert before - after == set()
+
+
+@pytest.mark.parametrize(("tag", "policy"), [("", "IfNotPresent"), ("latest", "Always")])
+def test_chart_writes_the_usual_pull_policy(chart, tag, policy):
+    assert f"imagePullPolicy: {policy}\n" in template(chart, {"image": {"tag": tag}}).stdout
 
 
 def test_other_values_reach_the_pod_and_its_configuration(chart):

@@ -67,6 +67,12 @@ REFUSALS = {
     "--metallb": "metallb: use it without bgp; MetalLB's BGPPeers name the routers",
     "--only-service-ports": "onlyServicePorts: with vip, use it together with pools, existingPools or metallb",
 }
+#: `spread` is no row of `CHOICES`, because each row doubles the time that the chart takes to make.
+SPREAD_REFUSAL = (
+    "{{- if and $on.spread (or $on.vip $on.bgp) }}",
+    '{{- fail "spread: use it without vip and bgp" }}',
+    "{{- end }}",
+)
 
 _MARKER = re.compile("|".join(map(re.escape, MARKERS)))
 _HEAD = ("{{- /* Made from the code of `kubevip manifest`; do not edit. */}}",)
@@ -106,6 +112,7 @@ def _templates() -> dict[str, str]:
     files = {"refusals": [*_HEAD, _SWITCHES]}
     for why, some in refused.items():
         files["refusals"] += templating.only_in(some, some | valid, [f'{{{{- fail "{why}" }}}}'])
+    files["refusals"] += SPREAD_REFUSAL
     files |= {name: list(_template(name, some, valid, templating)) for name, some in by_name.items()}
     return {f"templates/{name}.yaml": join_branches(lines) for name, lines in files.items()}
 
@@ -123,12 +130,22 @@ def _arguments(on: frozenset[str]) -> list[str]:
 def _template(name: str, options: dict[int, ManifestOptions], valid: Variants, templating: Templating) -> Iterator[str]:
     """Yield the template of one installation: its configuration, and its objects."""
     yield from (*_HEAD, f'{{{{- define "kubevip.{name}" }}}}', _SWITCHES)
-    yield from templating.mapping({number: _unmark(configuration(it)) for number, it in options.items()}, "")
+    yield from templating.mapping({number: _unmark_configuration(it) for number, it in options.items()}, "")
     yield from ("{{- end }}", "", _SWITCHES)
     merged = f'mergeOverwrite (include "kubevip.{name}" . | fromYaml) (deepCopy (.Values.config | default dict))'
     made = {number: [*map(_unmark_object, objects.daemonset(it))] for number, it in options.items()}
     lines = templating.documents(made, lambda it: (it["kind"], it["metadata"]["name"]))
     yield from templating.only_in(options, valid, [f'{{{{- $config := printf "%s\\n" ({merged} | toYaml) }}}}', *lines])
+
+
+def _unmark_configuration(wanted: ManifestOptions) -> Any:  # Any: YAML
+    """Return the configuration with expressions for all that depends on values."""
+    written = configuration(wanted)
+    if wanted.finds_nodes:
+        source = written["sources"]["k8s"]
+        source.pop("spread", None)
+        _let_override(source, "spread", "$on.spread")
+    return _unmark(written)
 
 
 def _unmark_object(made: Any) -> Any:  # Any: YAML
@@ -143,7 +160,8 @@ def _unmark_object(made: Any) -> Any:  # Any: YAML
         for key in ("nodeSelector", "tolerations", "imagePullSecrets"):
             _let_override(pod["spec"], key, f".Values.{key}")
         _let_override(pod["spec"]["containers"][0], "resources", ".Values.resources")
-        _let_override(pod["spec"]["containers"][0], "imagePullPolicy", ".Values.image.pullPolicy")
+        # Helm keeps a field that it does not write, and an applied manifest may have set Never.
+        pod["spec"]["containers"][0]["imagePullPolicy"] = Verbatim('{{ include "kubevip.pullPolicy" . }}')
     return _unmark(made)
 
 

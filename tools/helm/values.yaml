@@ -4,6 +4,7 @@ image:
   repository: "@REPOSITORY@"
   # Default: the version of the chart.
   tag: ""
+  # Default: IfNotPresent; Always for the tag latest.
   pullPolicy: ""
 imagePullSecrets: []
 
@@ -18,6 +19,8 @@ metallb: false
 onlyServicePorts: false
 # Let nodes that are excluded from load balancers hold addresses, too; a cluster without workers needs that.
 lastResort: false
+# Spread the addresses over the nodes: true or false. auto: only with `metallb`.
+spread: auto
 
 # An address of the API servers. The Pods then run on the control plane, and serve Services only if a value above
 # gives them pools. For Services on all nodes, install the chart a second time without `vip`.

@@ -372,7 +372,7 @@ class SupportsReasons(Protocol):
     def why_nobody_leads(self, group: str) -> str:
         """Give the reason in a few words with numbers: "only 1 of 3 members is heard, 2 are needed".
 
-        Empty when nothing is wrong as far as this node knows.
+        Empty when nothing is wrong as far as this node knows. This node may be no candidate for `group`.
         """
         ...
 

@@ -580,3 +580,26 @@ def test_help_points_to_the_flags_of_kube_vip(kind, capsys):
     assert "kube-vip's flags instead of these options: see `kubevip manager --help`" in " ".join(
         capsys.readouterr().out.split()
     )
+
+
+@pytest.mark.parametrize(
+    ("options", "spreads"),
+    [
+        ("", False),
+        ("--spread", True),
+        ("--metallb", True),
+        ("--metallb --no-spread", False),
+        ("--metallb --election k8s", False),
+    ],
+)
+def test_addresses_are_spread_by_default_with_metallb(
+    options: str, spreads: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["manifest", "daemonset", "--services", *options.split()]) == 0
+    assert ("spread: true" in capsys.readouterr().out) == spreads
+
+
+@pytest.mark.parametrize("options", ["", "--services --election k8s"])
+def test_spreading_needs_services_and_raft(options: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["manifest", "daemonset", "--spread", *options.split()]) == 2
+    assert "--spread: use it together with --services and raft" in capsys.readouterr().err

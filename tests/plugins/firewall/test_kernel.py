@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import ExitStack
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 
@@ -16,6 +17,10 @@ from kubevip_firewall._agent import TableAgent, remove_table
 from kubevip_firewall._config import EgressConfig, PortFilterConfig
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import DEVICE, open_network
+from kubevip_netfilter import conntrack
+from kubevip_netfilter.netlink import REQUEST
+from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_netfilter.nftables import NETLINK_NETFILTER
 
 FOUR = {"node": "10.77.0.11", "server": "10.77.0.21", "vip": "10.77.0.100", "pod": "10.244.0.5", "gate": "10.244.0.1"}
 SIX = {"node": "fd77::11", "server": "fd77::21", "vip": "fd77::100", "pod": "fd44::5", "gate": "fd44::1"}
@@ -143,6 +148,62 @@ def test_filter_closes_a_node_port_before_it_is_translated(at):
             return [*seen, seen_as(server, pod, at["vip"], 30081, 0.3)]
 
     assert sandbox.call(body) == [*[at["server"]] * 3, None]
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize("at", [FOUR, SIX], ids=["ipv4", "ipv6"])
+def test_client_of_a_dead_pod_gets_a_reset(at, tmp_path):
+    """The node forgets its connections, which a new holder never knew. A server on the node itself keeps its client."""
+
+    def connect(stack, client, server, port):
+        with server.entered():
+            listener = stack.enter_context(
+                socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
+            )
+        with client.entered():
+            near = stack.enter_context(socket.create_connection((at["vip"], port), timeout=10))
+        return near, stack.enter_context(listener.accept()[0])
+
+    def body():
+        with open_network() as network, ExitStack() as stack:
+            node, client, pod = wire(network, at)
+            to_pod = f"tcp dport 80 dnat {'ip6' if at is SIX else 'ip'} to {at['pod']}"
+            run(
+                node,
+                "nft",
+                f"table inet proxy {{ chain pre {{ type nat hook prerouting priority -100; {to_pod}; }}; }}",
+            )
+            many = [str(ip_address(at["vip"]) + it) for it in range(1000)]
+            install(node, _rules.port_filter_table, PortFilterConfig, resetUnknown=many)
+            run(node, "sh", "-c", f"nft list ruleset >{tmp_path}/saved; nft flush ruleset; nft -f {tmp_path}/saved")
+            translated, of_pod = connect(stack, client, pod, 80)
+            local, of_node = connect(stack, client, node, 81)
+            translated.sendall(b"known")
+            seen = [of_pod.recv(5).decode()]
+            run(pod, "nft", "table inet dead { chain in { type filter hook input priority 0; policy drop; }; }")
+            with node.entered(), NetlinkSocket(NETLINK_NETFILTER) as netlink:
+                assert netlink.apply([conntrack.encode(conntrack.DELETE, REQUEST, 0, b"")]) == [0]
+            for each in (translated, local):
+                each.sendall(b"again")
+            with pytest.raises(ConnectionResetError):
+                translated.recv(5)
+            return [*seen, of_node.recv(5).decode()]
+
+    assert sandbox.call(body) == ["known", "again"]
+
+
+@pytest.mark.netns
+def test_ports_are_filtered_on_a_kernel_without_reject(monkeypatch):
+    monkeypatch.setattr(_rules.to, "reject", lambda is_tcp: _rules.nft.expression("missing"))
+
+    def body():
+        with open_network() as network:
+            node, server, _ = wire(network, FOUR)
+            vip = FOUR["vip"]
+            install(node, _rules.port_filter_table, PortFilterConfig, open={vip: ["tcp/80"]}, resetUnknown=[vip])
+            return [seen_as(server, node, vip, 80), seen_as(server, node, vip, 22, 0.3)]
+
+    assert sandbox.call(body) == [FOUR["server"], None]
 
 
 @pytest.mark.parametrize(

@@ -70,12 +70,14 @@ class Following:
 
 
 @asynccontextmanager
-async def following(cluster: FakeCluster | Api, *, node: str = "n1", **config: Any) -> AsyncGenerator[Following]:
+async def following(
+    cluster: FakeCluster | Api, *, node: str = "n1", source_options: Any = (), **config: Any
+) -> AsyncGenerator[Following]:
     """Run a source; a configuration with `mode: configmap` looks in the namespace "shop"."""
     settings = K8sSourceConfig(**config)
     api = cluster.api() if hasattr(cluster, "api") else cluster
     made = ServicesSource if settings.mode is Mode.SERVICES else ConfigMapSource
-    running = Following(made(api, settings, node=node, rng=Random(1)))
+    running = Following(made(api, settings, node=node, rng=Random(1), **dict(source_options)))
     async with create_task_group() as tg:
         tg.start_soon(running.source.run, running.feed)
         yield running

@@ -9,6 +9,7 @@ from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
 from kubevip import Place, Problem, Snapshot, structure
+from kubevip._contract.snapshot import GroupStatus
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Fail, FakeCluster
 from kubevip_proxy_nft._config import NftOptions
@@ -545,3 +546,23 @@ async def test_source_asks_little_in_an_hour_at_rest(
         await sleep(3600)
         after: Any = running.source.status()["requests"]
         assert 2 * 3600 / (2 * reopened_seconds) - 2 <= after - before <= 2 * 3600 / reopened_seconds
+
+
+async def test_first_subgroup_stands_for_the_group_in_clearing(cluster: FakeCluster) -> None:
+    cluster.put(SERVICES, marked(source="group services", ip=""))
+    async with following(cluster, election="raft", spread=True) as node:
+        for leading, expected in (("services+2", 1), ("services+1", 0)):
+            names = ("services+2", "services+1")
+            groups = tuple(GroupStatus(name=it, election="raft", is_leading=it == leading) for it in names)
+            node.status.set(Snapshot(groups=groups))
+            await sleep(60)
+            assert len(ingress(cluster)) == expected
+
+
+async def test_source_has_unknown_connections_reset(cluster: FakeCluster) -> None:
+    cluster.put(SERVICES, service())
+    async with following(cluster, reset_unknown=True) as node:
+        cluster.put(SERVICES, service("www", ip="192.168.0.81"))
+        await node.until_addresses("192.168.0.80", "192.168.0.81")
+        (agent,) = (it for it in node.now.instances if it.name == "port-filter")
+        assert agent.section.data == {"resetUnknown": ["192.168.0.80", "192.168.0.81"]}

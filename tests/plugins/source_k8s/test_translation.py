@@ -5,9 +5,11 @@ from random import Random
 from typing import Any
 
 import pytest
+from attrs import evolve
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
 from kubevip import Backend, Group, Instance, Kind, LoadBalancer, Section, VirtualIP
+from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_source_k8s._objects.endpoints import all_of, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import read_entries
 from kubevip_source_k8s._objects.service import Rules, request_of
@@ -304,3 +306,21 @@ def test_translator_forgets_deleted_services() -> None:
     assert not any(kept.values())
     together = vars(cluster.translator._together)
     assert not any(value for name, value in together.items() if name not in ("_neighbours", "_desired"))
+
+
+def test_spread_addresses_share_few_subgroups() -> None:
+    """Raft has to find the group of a node that does not spread in the name of each subgroup."""
+    terms = evolve(TERMS, groups=(Group(name="services", election="raft"),), has_device_groups=True)
+    services = [service(f"web{number}", ip=f"10.0.{number // 256}.{number % 256}") for number in range(1, 300)]
+    services.append(service("lan", ip="10.1.0.7", annotations={"serviceInterface": "eth1"}))
+    together, spread = (Cluster(*services, terms=evolve(terms, spreads=it)) for it in (False, True))
+    groups = {vip.name: vip.group for vip in spread.vips}
+    assert {name: parent_of(group) for name, group in groups.items()} == {it.name: it.group for it in together.vips}
+    assert [groups[it] for it in ("10.0.0.7", "10.0.1.7", "10.1.0.7")] == [
+        "services+7",
+        "services+7",
+        "services-eth1+7",
+    ]
+    assert {it.name for it in spread.now.desired.groups} == {"services", *groups.values()}
+    spread.remove("lan")
+    assert len(spread.now.desired.groups) == 1 + 256

@@ -10,12 +10,18 @@ bgpSecret: {{ not (empty (.Values.bgp).secret) }}
 metrics: {{ not (empty .Values.metrics) }}
 interface: {{ ne (.Values.interface | default "auto") "auto" }}
 lastResort: {{ not (empty .Values.lastResort) }}
+spread: {{ kindIs "bool" .Values.spread | ternary .Values.spread (and (not (empty .Values.metallb)) (empty .Values.vip) (empty .Values.bgp)) }}
 onlyServicePorts: {{ not (empty .Values.onlyServicePorts) }}
 kubeSystem: {{ eq .Release.Namespace "kube-system" }}
 {{- end }}
 
 {{- define "kubevip.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Without a value it is Kubernetes' own default. */}}
+{{- define "kubevip.pullPolicy" -}}
+{{ .Values.image.pullPolicy | default (regexMatch "^latest(@|$)" (.Values.image.tag | default "") | ternary "Always" "IfNotPresent") }}
 {{- end }}
 
 {{- define "kubevip.metallb" -}}

@@ -135,6 +135,8 @@ class Host:
       kernel long to release, like raw sockets: the keeper notifies no peer until the dead process is reaped.
     - `marks(group)` returns the marks by which a group's election identifies its nodes, this node first; see
       `kubevip.abc.SupportsMarks`. It is empty for an election without marks.
+    - `why_nobody_leads(election, group)` asks the election of that name, also about a group for which this node is no
+      candidate; see `kubevip.abc.SupportsReasons`. It is empty for an election that gives no reasons.
     - `machine()` reads the current devices and addresses.
     - `await status()` returns the output of `kubevip status --json`. A thread computes it, so that thousands of
       addresses delay no heartbeat.
@@ -151,6 +153,7 @@ class Host:
     urgent: Callable[[int], AbstractAsyncContextManager[bool]] = _never_urgent
     keep_open: Callable[[int], Callable[[], None]] = lambda descriptor: lambda: None
     marks: Callable[[str], Sequence[str]] = lambda group: ()
+    why_nobody_leads: Callable[[str, str], str] = lambda election, group: ""
     machine: Callable[[], Machine] = Machine
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
     handed_over: Handover | None = None

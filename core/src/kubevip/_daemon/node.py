@@ -183,6 +183,7 @@ class _Node:
             urgent=self._real_time.held,
             keep_open=link.keep_open,
             marks=lambda group: self._reconciler.marks(group),
+            why_nobody_leads=lambda election, group: self._reconciler.why_nobody_leads(election, group),
             machine=read_machine,
             status=self._status_from_thread,
             drained_backends=self._backend_drain.drained,

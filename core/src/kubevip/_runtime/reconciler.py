@@ -43,7 +43,7 @@ from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
-from kubevip.abc import SupportsMarks, SupportsRelief
+from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -284,6 +284,11 @@ class Reconciler:
         unit = self._units.wanted.get(("group", group))
         election = self.opened(Kind.ELECTION, unit.group.election) if isinstance(unit, GroupUnit) else None
         return election.marks(group) if supports(election, SupportsMarks) else ()
+
+    def why_nobody_leads(self, name: str, group: str) -> str:
+        """Return the reason that the election `name` gives for a group without a holder; see `SupportsReasons`."""
+        election = self.opened(Kind.ELECTION, name)
+        return election.why_nobody_leads(group) if supports(election, SupportsReasons) else ""
 
     async def relieve(self) -> None:
         """Let other nodes take over this node's groups before the withdrawal, where the elections can; bounded."""

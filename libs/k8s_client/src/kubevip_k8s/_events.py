@@ -59,6 +59,10 @@ class EventWriter:
         """The number of Events that the rate limit dropped."""
         return self._limit.dropped
 
+    def has_room(self, about: JsonObject) -> bool:
+        """Return whether the rate limit would let an Event about an object pass now."""
+        return self._limit.has_room(identity_of(about)[0], current_time())
+
     def send(self, notice: Notice) -> None:
         """Send an Event, unless it was sent already or there are too many."""
         if self._is_on and self._limit.permits(notice, current_time()):
@@ -156,6 +160,10 @@ class EventLimit:
         self._namespaces: dict[str, _Bucket] = {}
         self.dropped = 0
         """The number of Events that the rate limit dropped."""
+
+    def has_room(self, namespace: str, now: float) -> bool:
+        """Return whether a new notice in a namespace would be permitted at `now` (seconds)."""
+        return self._all.has_token(now) and self._namespaces.get(namespace, _Bucket()).has_token(now)
 
     def permits(self, notice: Notice, now: float) -> bool:
         """Record a notice at `now` (seconds); return whether it is to be sent."""

@@ -7,10 +7,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
+from attrs import evolve
 
 from kubevip import Health, Latest
 from kubevip.errors import AgentError
 from kubevip_firewall import _rules
+from kubevip_firewall._config import PortFilterConfig
 from kubevip_netfilter import nftables
 from kubevip_netfilter.nftables import ARP, INET
 from kubevip_netfilter.nftables_sender import OrderSocket, new_secret
@@ -67,6 +69,7 @@ class TableAgent(Generic[ConfigT]):
         self._limiter = CapacityLimiter(1)
         self._sockets: tuple[WriterSocket, OrderSocket] | None = None
         self._sizes: Sizes = {}
+        self._has_warned = False
 
     def reconfigure(self, config: ConfigT) -> bool:
         """Take a changed section."""
@@ -95,7 +98,22 @@ class TableAgent(Generic[ConfigT]):
                 await to_thread.run_sync(self._remove, limiter=self._limiter)
 
     def _replace(self, config: ConfigT) -> bool:
-        """Write the table of a configuration; return whether it needs one."""
+        """Write the table of a configuration; return whether it needs one.
+
+        The resets of `port-filter` need a kernel module of their own, so the ports are filtered without them, too.
+        """
+        try:
+            return self._write(config)
+        except AgentError as error:
+            if not (isinstance(config, PortFilterConfig) and config.reset_unknown):
+                raise
+            has_table = self._write(evolve(config, reset_unknown=()))
+            if not self._has_warned:
+                log.warning("resetUnknown has no effect (it also needs nft_reject_inet): %s", error)
+            self._has_warned = True
+            return has_table
+
+    def _write(self, config: ConfigT) -> bool:
         if not (changes := self._make(self._table, config)):
             self._remove()
             return False

@@ -80,6 +80,9 @@ class PortFilterConfig:
     """Addresses of `open` that are also filtered before they are translated, which closes NodePorts and hostPorts."""
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
     """The only devices on which the kernel answers ARP for each address; by itself it does on all."""
+    reset_unknown: tuple[IPAddress, ...] = ()
+    """A TCP segment to these addresses gets a reset if it is no SYN, and destination NAT takes it for a new
+    connection."""
 
     def __attrs_post_init__(self) -> None:
         for name in {name for names in self.devices.values() for name in names}:

@@ -32,9 +32,11 @@ if TYPE_CHECKING:
 #: How long the rules work after the last renewal.
 ALIVE_SECONDS = 10
 
-_PREROUTING, _INPUT, _OUTPUT, _POSTROUTING = 0, 1, 3, 4
+_PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
 #: After connection tracking, and before the translations of kube-proxy and of network plugins, at -100.
 _BEFORE_NAT_PRIORITY = -150
+#: Before the filters of kube-proxy and of network plugins, at 0 and -110.
+_RESET_PRIORITY = -150
 #: Before connection tracking, and before any firewall.
 _ORDERS_PRIORITY = -400
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
@@ -42,6 +44,7 @@ _EGRESS_PRIORITY = 90
 _TYPE_TRANSPORT, _TYPE_PORT = 12, 13
 _ARP_INPUT, _META_IIFNAME = 0, 6
 _ARP_REQUEST, _ARP_OPERATION, _ARP_TARGET = b"\0\1", 6, 24  # offsets for Ethernet and IPv4 (RFC 826)
+_TCP, _TCP_FLAGS, _SYN = b"\x06", 13, b"\x02"  # RFC 9293 3.1
 _ALIVE = struct.pack("=I", 1)
 
 
@@ -80,7 +83,7 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     """Return the changes that fill the table of the agent `port-filter`; none if it has no addresses."""
-    if not config.open and not config.devices:
+    if not config.open and not config.devices and not config.reset_unknown:
         return []
     changes, rules = _begin(table) + _arp_table(table, config.devices), list[bytes]()
     early = list[bytes]()
@@ -107,7 +110,32 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     changes += _hooked(table, rules, nft.hook("filter", _INPUT, 0))
     if early:
         changes += nft.add_chain(nft.INET, table, "early", early, nft.hook("filter", _PREROUTING, _BEFORE_NAT_PRIORITY))
-    return changes
+    return changes + _reset_chain(table, config.reset_unknown)
+
+
+def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
+    """Return the changes that reset the connections which a previous holder of `addresses` has translated.
+
+    Connection tracking takes their next segment for a new connection, and kube-proxy may send that to a Pod on the dead
+    node, so the client would wait for ever. The rule sees only forwarded packets after destination NAT. So it spares
+    direct server return, IPVS, and the sockets of this machine.
+    """
+    changes, rules = list["Change"](), list[bytes]()
+    mask, zero = nft.nested(4, attribute(1, _SYN)), nft.nested(5, attribute(1, b"\0"))
+    lacks_syn = nft.meta_is(nft.META_L4PROTO, _TCP) + nft.load(nft.TRANSPORT, _TCP_FLAGS, 1)
+    lacks_syn += nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, 1), mask, zero)
+    lacks_syn += nft.equals(b"\0")
+    for version, family in FAMILIES.items():
+        if listed := sorted({it.packed for it in addresses if it.version == version}):
+            changes += _set(table, f"reset{version}", family.kind, family.size, listed)
+            is_listed = (
+                to.is_ip(version) + to.load_original(0, to.CT_DESTINATION[version]) + to.is_in(f"reset{version}")
+            )
+            rules.append(
+                to.is_new() + to.is_translated() + lacks_syn + is_listed + _is_alive() + to.reject(is_tcp=True)
+            )
+    hooked = nft.hook("filter", _FORWARD, _RESET_PRIORITY)
+    return changes and changes + nft.add_chain(nft.INET, table, "resets", rules, hooked)
 
 
 def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> list[Change]:
@@ -168,8 +196,12 @@ def _begin(table: str) -> list[Change]:
     return _set(table, "alive", nft.TYPE_MARK, 4, [_ALIVE], sets.DYNAMIC, sets.lasting(ALIVE_SECONDS * 1000))
 
 
+def _is_alive() -> bytes:
+    return nft.constant(1) + nft.is_in("alive")
+
+
 def _if_alive() -> bytes:
-    return nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
+    return _is_alive() + nft.verdict(nft.GOTO, "rules")
 
 
 def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:

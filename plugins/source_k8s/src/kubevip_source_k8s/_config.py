@@ -184,6 +184,8 @@ class K8sSourceConfig(ApiOptions):
     follow_local_pods: bool = True
     """Whether the address of a Service of the policy Local goes to a node with one of its Pods. Switch it off where
     `election` has one holder for all groups: that node then holds the address, and warns while it has no such Pod."""
+    spread: bool = False
+    """Whether the addresses are spread over the nodes; else one node holds all. `election` has to name a raft."""
     former_lease: str | None = field(
         default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
     )
@@ -213,6 +215,8 @@ class K8sSourceConfig(ApiOptions):
     """Networks that egress leaves alone, beside those of the Nodes' Pods."""
     only_service_ports: bool = False
     """Whether traffic to an address is dropped unless it is for a port of its Services."""
+    reset_unknown: bool = False
+    """Whether the clients of a previous holder get a reset, instead of reaching a Pod that kube-proxy picks anew."""
     events: bool = True
     """Whether an object's outcome is reported in Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)
@@ -233,6 +237,8 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("leasePerService: also set election, to one with `scope: named`, and no formerLease")
         if self.mode is Mode.CONFIG_MAP and (self.lease_per_service or self.egress or self.only_service_ports):
             raise ValueError("leasePerService, egress and onlyServicePorts: use them with mode services")
+        if self.spread and (self.election is None or self.group is not None or self.lease_per_service):
+            raise ValueError("spread: also set election, to a raft, and neither group nor leasePerService")
         if self.former_local_leases and self.former_lease is None:
             raise ValueError("formerLocalLeases: also set formerLease")
         if self.drain_when and (self.group is not None or self.mode is Mode.CONFIG_MAP):
@@ -247,6 +253,8 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("peerAnnotations: expected a prefix such as bgp.example.com, and a section bgp beside it")
         if self.pools is not None and self.mode is Mode.CONFIG_MAP:
             raise ValueError("pools: use it with mode services")
+        if self.reset_unknown and self.balances:
+            raise ValueError("resetUnknown: use it with mode services, and with balance: kube-proxy")
         if self.share is not None and self.balances:
             raise ValueError("share: use it with mode services, and with balance: kube-proxy")
         if self.endpoints is EndpointsFrom.AUTO and self.mode is Mode.CONFIG_MAP:

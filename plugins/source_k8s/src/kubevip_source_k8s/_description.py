@@ -79,7 +79,7 @@ def _lines(config: K8sSourceConfig) -> Iterator[str]:
     if config.group is not None:
         holder = f"group {config.group}"
     elif config.election is not None:
-        holder = f"election {config.election}"
+        holder = f"election {config.election}{', spread over its nodes' if config.spread else ''}"
     else:
         holder = f"Lease {config.own_lease}"
     yield f"held by {holder}; announced by {' and '.join(config.announce)}; balanced by {who}"

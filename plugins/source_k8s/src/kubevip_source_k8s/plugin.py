@@ -27,7 +27,15 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
     async with open_api(config.access) as api:
         if config.mode is Mode.SERVICES:
             memory = Memory(host.state_dir / MEMORY_FILE, api)
-            yield ServicesSource(api, config, node=host.node_name, rng=host.rng, memory=memory, machine=host.machine)
+            yield ServicesSource(
+                api,
+                config,
+                node=host.node_name,
+                rng=host.rng,
+                memory=memory,
+                machine=host.machine,
+                why_nobody_leads=host.why_nobody_leads,
+            )
         else:
             yield ConfigMapSource(api, config, node=host.node_name, rng=host.rng)
 

@@ -183,6 +183,11 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
         help="with --services: excluded nodes hold the addresses that no other node can hold",
     )
     parser.add_argument(
+        "--spread",
+        action=argparse.BooleanOptionalAction,
+        help="with --services and raft: spread the addresses over the nodes (default: only with --metallb)",
+    )
+    parser.add_argument(
         "--only-service-ports",
         action="store_true",
         help="with --services: close all other ports of a Service's address, such as sshd's (always with --metallb)",
@@ -306,6 +311,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),
+        spread=getattr(args, "spread", None),
         only_service_ports=getattr(args, "only_service_ports", False),
         load_balancer_class=getattr(args, "load_balancer_class", None),
         metrics=metrics,

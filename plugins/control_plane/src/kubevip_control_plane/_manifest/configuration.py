@@ -132,6 +132,8 @@ def _services(wanted: ManifestOptions) -> Json:
     if wanted.is_balanced_by_kubevip:
         # the kernel needs no socket, so a Service's port never meets a port of the node; and it can keep the client
         source |= {"balance": "kubevip", "proxy": "nft"}
+    else:
+        source["resetUnknown"] = True
     if wanted.only_service_ports or wanted.metallb is not None:  # MetalLB puts no address on a device
         source["onlyServicePorts"] = True
     if wanted.addresses:
@@ -153,6 +155,8 @@ def _services(wanted: ManifestOptions) -> Json:
         source["drainWhen"] = ["cordoned"] if wanted.vips else ["cordoned", "excluded"]
         if wanted.finds_nodes and not wanted.is_last_resort:
             source["lastResort"] = False
+        if wanted.spreads:
+            source["spread"] = True
         if wanted.is_local_policy:
             source["formerLocalLeases"] = True
     return source | _routes_of_services(wanted) | _own_server(wanted)

@@ -87,6 +87,8 @@ class ManifestOptions:
     """Each Service of externalTrafficPolicy Local has a Lease of its own, or had one before the change to raft."""
     is_last_resort: bool = False
     """Excluded nodes hold the addresses that no other node can hold."""
+    spread: bool | None = None
+    """Whether the addresses of Services are spread over the nodes; None: see `spreads`."""
     only_service_ports: bool = False
     """The node's own servers do not answer at a Service's address."""
     load_balancer_class: str | None = None
@@ -134,6 +136,8 @@ class ManifestOptions:
         self._check_cluster()
         if self.is_last_resort and not self.finds_nodes:
             raise ValueError("--last-resort: use it together with --services and raft, and without --vip")
+        if self.spread and not self.finds_nodes:
+            raise ValueError("--spread: use it together with --services and raft, and without --vip")
         self._check_served()
         self._check_pools()
         self._check_metrics()
@@ -268,6 +272,11 @@ class ManifestOptions:
     def finds_nodes(self) -> bool:
         """Whether the nodes that serve Services elect among themselves, and find one another by the API."""
         return self.is_services and not self.vips and self.election is ElectionKind.RAFT
+
+    @property
+    def spreads(self) -> bool:
+        """Whether the addresses of Services are spread over the nodes. MetalLB's users expect that."""
+        return self.finds_nodes and (self.metallb is not None if self.spread is None else self.spread)
 
     @property
     def has_configuration(self) -> bool:

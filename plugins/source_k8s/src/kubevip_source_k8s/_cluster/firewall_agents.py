@@ -47,6 +47,7 @@ class FirewallAgents:
         self._filtered: set[IPAddress] = set()
         self._cluster: list[str] | None = None  # until the Nodes are listed
         self._port_filter: tuple[object, Mapping[str, object]] | None = None  # what it was made of, and its section
+        self._resets: tuple[object, list[str]] | None = None  # the grants, and their addresses
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Note a changed Service, and whether it asks for egress."""
@@ -100,13 +101,18 @@ class FirewallAgents:
                 held = [it for it in granted.get(key, ()) if it in here]
                 rules += egress_rules(egress, held, self._translator.local_endpoints(key))
             desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
+        section: dict[str, object] = {}
+        if self._config.reset_unknown:
+            if self._resets is None or self._resets[0] is not granted:
+                self._resets = granted, sorted({str(it) for addresses in granted.values() for it in addresses})
+            section["resetUnknown"] = self._resets[1]
         if self._config.only_service_ports:
             # Most changes of a cluster are those of endpoints, which need no look at the ports of all Services.
             made_of = granted, self._translator.held_elsewhere, self._translator.only_devices()
             if self._port_filter is None or self._port_filter[0] != made_of:
                 self._port_filter = made_of, self._make_port_filter(translation)
-            desired = with_agent(desired, "port-filter", self._port_filter[1])
-        return desired
+            section |= self._port_filter[1]
+        return with_agent(desired, "port-filter", section) if section else desired
 
     def _make_port_filter(self, translation: Translation) -> Mapping[str, object]:
         requests = [(self._translator.request(key), addresses) for key, addresses in translation.granted.items()]

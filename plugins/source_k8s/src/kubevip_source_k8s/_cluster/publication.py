@@ -65,7 +65,7 @@ class Publication:
     ) -> None:
         self.snapshots = 0
         """The number of published snapshots."""
-        self._translator, self._event_writer, self._node = translator, event_writer, node
+        self._translator, self._event_writer, self.node = translator, event_writer, node
         self._about, self._owner, self._on_granted, self._complete = about, owner, granted, complete
         self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
         self._problems: Mapping[str, Problem] = {}
@@ -133,13 +133,13 @@ class Publication:
                     held.pop(name, None)
                 elif name not in held or held[name] != vip.held_since:
                     held[name] = vip.held_since
-                    what, when = f"is held by node {self._node}", f"{vip.held_since}"
+                    what, when = f"is held by node {self.node}", f"{vip.held_since}"
                     self._send_address_event(vip.address, "AddressHeld", what, when=when, is_warning=False)
                 if vip is None or vip.health.level is not Level.FAILED:
                     failed.pop(name, None)
                 elif failed.get(name) != vip.health.reason:
                     failed[name] = vip.health.reason
-                    why = f"cannot be held by node {self._node}: {vip.health.reason}"
+                    why = f"cannot be held by node {self.node}: {vip.health.reason}"
                     self._send_address_event(vip.address, "AddressFailed", why)
             seen = snapshot
             await sleep(GATHER_SECONDS)
@@ -161,6 +161,14 @@ class Publication:
                 is_warning = problem.severity is Severity.WARNING
                 log.log(logging.WARNING if is_warning else logging.ERROR, "%s", problem)
                 self.send_event(problem.place.file, "Ignored" if is_warning else "Refused", line)
+
+    def try_to_send(self, key: Hashable, reason: str, note: str, *, when: str, is_warning: bool) -> bool:
+        """Send an Event about the object of a request; return False if it has to wait for the rate limit."""
+        owner = self._owner(key)
+        if (about := self._about(owner)) is not None and not self._event_writer.has_room(about[0]):
+            return False
+        self.send_event(owner, reason, note, when=when, is_warning=is_warning)
+        return True
 
     def send_event(self, owner: str, reason: str, note: str, *, when: str = "", is_warning: bool = True) -> None:
         """Send an Event about the object that is named `owner`; `when` as in `Notice`."""

@@ -16,6 +16,7 @@ from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.node_labels import NodeLabels
+from kubevip_source_k8s._cluster.outages import OutageReports
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
 from kubevip_source_k8s._cluster.scope import Scope
@@ -58,11 +59,13 @@ class ServicesSource:
         rng: Random,
         memory: Memory | None = None,
         machine: Callable[[], Machine] | None = None,
+        why_nobody_leads: Callable[[str, str], str] = lambda election, group: "",
     ) -> None:
         """Make the source; it sends no request before `run`.
 
         :param memory: saves the known objects beyond the end of the process.
         :param machine: reads the devices of this node; None: its subnets are not known.
+        :param why_nobody_leads: see `Host.why_nobody_leads`.
         """
         self._api, self._config, self._memory, self._machine = api, config, memory, machine
         self._rules = Rules(
@@ -106,6 +109,7 @@ class ServicesSource:
             granted=self._grant,
             complete=self._firewall.complete,
         )
+        self._why_nobody_leads = why_nobody_leads
         self._advice = Advice(self._publication.send_event)
         self._writer = StatusWriter(
             api,
@@ -178,6 +182,10 @@ class ServicesSource:
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._firewall.run, feed.status)
             tg.start_soon(self._own_node.follow, feed.status)
+            if self._config.events:
+                tg.start_soon(
+                    OutageReports(self._translator, self._publication, self._why_nobody_leads).run, feed.status
+                )
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)

@@ -32,6 +32,7 @@ from kubevip_source_k8s._objects.status import (
     mode_patch,
     status_patch,
 )
+from kubevip_source_k8s._objects.translation import SUBGROUP
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -80,7 +81,8 @@ class StatusWriter:
     :param sharers: returns the names of the Services that have an address.
     :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
     :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
-    :param group: the group that holds the addresses, except those of the policy Local.
+    :param group: the group that holds the addresses, except those of the policy Local. Where it is split, its first
+        subgroup stands for it.
     :param is_pending: returns whether a Service's current request may still be missing from the grants.
     :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
     :param holder: this node's name, for the Services whose address it holds alone; "": no Service names its holder.
@@ -200,7 +202,8 @@ class StatusWriter:
         self._seen, self._role = snapshot, role
 
     def _role_in(self, snapshot: Snapshot) -> _Role:
-        group = next((group for group in snapshot.groups if group.name == self._group), None)
+        own = (it for it in snapshot.groups if it.name.partition(SUBGROUP)[0] == self._group)
+        group = min(own, key=lambda it: it.name, default=None)
         if group is not None:
             self._alone_from = math.inf
             return _Role.LEADS if group.is_leading else _Role.FOLLOWS

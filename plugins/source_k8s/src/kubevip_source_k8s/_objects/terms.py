@@ -42,6 +42,7 @@ def terms_of(config: K8sSourceConfig, node: str) -> SourceSettings:
         proxy=config.proxy,
         local_election=OWN_LOCAL if own else config.election or "",
         has_device_groups=config.group is None and not own,  # further Leases would need further rights
+        spreads=config.spread,
         writes_status=config.write_status,
         instances=instances,
         local_instances=local_instances,

@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 #: The place of the common group: its problems belong to the source, not to an object of the cluster.
 GROUP = Place(file="source k8s", path=("group",))
 
+#: Raft takes the group `PARENT+NAME` for a part of `PARENT`, and never lets two nodes hold the two.
+SUBGROUP = "+"
+
 
 @frozen(kw_only=True)
 class SourceSettings:
@@ -44,7 +47,8 @@ class SourceSettings:
     `local_election` ("": the only one that is configured). `instances` are the elections that are the source's own,
     `groups` the groups. With `has_device_groups` the addresses of objects that name a device have a group for each
     device, so that a device that some nodes lack moves no other address. Without `follows_local_pods` the policy Local
-    chooses no holder. No object gets the `reserved_ports` (TCP) of an address that something else holds.
+    chooses no holder. No object gets the `reserved_ports` (TCP) of an address that something else holds. With `spreads`
+    those shared groups are split into subgroups by the last byte of the address, so their number is bounded.
     """
 
     node: str
@@ -58,6 +62,7 @@ class SourceSettings:
     reserved_ports: tuple[int, ...] = ()
     local_election: str = ""
     has_device_groups: bool = False
+    spreads: bool = False
     writes_status: bool = False
     instances: tuple[Instance, ...] = ()
     local_instances: tuple[Instance, ...] = ()
@@ -78,20 +83,31 @@ class Translation:
 
 
 @frozen(kw_only=True)
+class Elsewhere:
+    """The `group` of an address that only other nodes can hold; with the policy Local, the `nodes` that can."""
+
+    election: str
+    group: str
+    nodes: frozenset[str] | None
+
+
+@frozen(kw_only=True)
 class _Grant:
     """The owners of an address: `sharers` in order of rank, and why the others were refused.
 
-    `group` is the address's own. `device` names the group that it shares with others of its device. `is_near` says of
-    an address of the common group whether this node has its subnet. `only_devices` may answer for it; none: all may.
+    `group` is the address's own; `shared_group` names the one that it shares with others. `is_far` says of an address
+    without a device of its own that this node lacks its subnet. `only_devices` may answer for it; none: all may.
+    `elsewhere` is set instead of `vip` if only other nodes can hold the address.
     """
 
     sharers: tuple[Hashable, ...]
     refused: Mapping[Hashable, Problem] = field(factory=dict[Hashable, "Problem"])
     vip: VirtualIP | None = None
     group: Group | None = None
-    device: str = ""
-    is_near: bool | None = None
+    shared_group: str = ""
+    is_far: bool = False
     only_devices: tuple[str, ...] = ()
+    elsewhere: Elsewhere | None = None
 
 
 @frozen(kw_only=True)
@@ -131,8 +147,7 @@ class Translator:
         self._advertising = Advertising()
         self.held_elsewhere: frozenset[IPAddress] = frozenset()
         """The addresses that something else holds. Objects are granted them, and they get no virtual IP."""
-        self._devices: Counter[str] = Counter()
-        self._near: Counter[bool | None] = Counter()
+        self._shared: Counter[tuple[str, bool]] = Counter()  # the addresses by `shared_group` and `is_far`
         self._requests: dict[Hashable, AddressRequest] = {}
         self._endpoints: dict[Key, tuple[Endpoint, ...]] = {}
         self._of_service: dict[Key, dict[Hashable, None]] = {}
@@ -283,16 +298,21 @@ class Translator:
         )
 
     def _shared_groups(self) -> Iterator[Group]:
-        yield from (self._with_choice(it) for it in self._advertising.groups)
-        # One address of a subnet that this node has is enough: else one object could send all others elsewhere.
-        is_far = bool(self._near[False]) and not self._near[True]
+        yield from (self._with_choice(it, name=it.name) for it in self._advertising.groups)
         for group in self._terms.groups:
-            yield self._with_choice(evolve(group, is_second_choice=is_far))
-            for device in sorted(filter(None, self._devices)):
-                yield self._with_choice(evolve(group, name=f"{group.name}-{device}"))
+            for name in sorted({group.name, *(name for name, _ in self._shared if name)}):
+                # One address of a subnet that this node has is enough: else one object could send all others elsewhere.
+                is_far = (name, True) in self._shared and (name, False) not in self._shared
+                yield self._with_choice(group, name=name, is_second_choice=is_far)
 
-    def _with_choice(self, group: Group) -> Group:
-        return evolve(group, is_drained=self._is_drained, is_last_choice=self._is_last_choice)
+    def _with_choice(self, group: Group, *, name: str, is_second_choice: bool = False) -> Group:
+        return evolve(
+            group,
+            name=name,
+            is_second_choice=is_second_choice,
+            is_drained=self._is_drained,
+            is_last_choice=self._is_last_choice,
+        )
 
     def endpoints(self, service: Key) -> tuple[Endpoint, ...]:
         """Return the endpoints that were set for a Service."""
@@ -314,6 +334,19 @@ class Translator:
     def is_of_node(self, address: IPAddress) -> bool:
         """Return whether a Service was given an address as a node's own."""
         return any(str(address) in self._requests[key].of_nodes for key in self._claims.get(address, ()))
+
+    def addresses(self) -> Mapping[IPAddress, None]:
+        """Return a copy of the addresses that objects ask for."""
+        return dict.fromkeys(self._grants)
+
+    def vip_of(self, address: IPAddress) -> VirtualIP | None:
+        """Return the virtual IP of an address, if this node is a candidate for it."""
+        return grant.vip if (grant := self._grants.get(address)) is not None else None
+
+    def find_elsewhere(self, address: IPAddress) -> Elsewhere | None:
+        """Return where to look for the holder of an address that this node cannot hold; None if that is not known."""
+        grant = self._grants.get(address)
+        return grant.elsewhere if grant is not None and self._may_hold(None) else None
 
     def sharers(self, address: IPAddress) -> tuple[Hashable, ...]:
         """Return the objects that share an address, in order of rank."""
@@ -355,14 +388,12 @@ class Translator:
         self._dirty.update(dict.fromkeys(claims))
         self._together.touch((address,))
         if (before := self._grants.pop(address, None)) is not None:
-            self._devices -= Counter((before.device,))
-            self._near -= Counter((before.is_near,))
+            self._shared -= Counter([(before.shared_group, before.is_far)])
         if not claims:
             self._claims.pop(address, None)
             return
         grant = self._grants[address] = self._place(address, self._share(address, claims))
-        self._devices[grant.device] += 1
-        self._near[grant.is_near] += 1
+        self._shared[grant.shared_group, grant.is_far] += 1
 
     def _share(self, address: IPAddress, claims: Sequence[Hashable]) -> _Grant:
         """Decide which of the objects that ask for an address have it."""
@@ -400,18 +431,24 @@ class Translator:
             # Users wait for the status before they start Pods. So the common group holds the address until the status
             # has it, which also finds out whether another machine answers for it.
             local = []
-        if not requests or (local and not any(active(self.local_endpoints(request.service)) for request in local)):
+        if not requests:
             return grant
         first, way = requests[0], self._advertising.choose(address, requests)
         is_alone = bool(local) or way.needs_own_group
-        if self._ban is not None or not way.is_here or not self._may_hold(address if is_alone else None):
+        nodes = frozenset(node for request in local for node in self._nodes_of(request) if node) if local else None
+        interface = next((it.interface for it in requests if it.interface != "auto"), terms.interface)
+        if not way.is_here or self._ban is not None or (nodes is not None and terms.node not in nodes):
+            election = terms.local_election if way.is_on_segment or way.is_silent else ANYCAST
+            name = str(address) if is_alone else self._name_shared_group(address, interface)
+            return evolve(grant, elsewhere=Elsewhere(election=election, group=name, nodes=nodes))
+        if not self._may_hold(address if is_alone else None):
             return grant
         vip = VirtualIP(
             name=str(address),
             address=address,
             group=terms.group,
             prefix_length=terms.prefix_lengths.length_for(address),
-            interface=next((it.interface for it in requests if it.interface != "auto"), terms.interface),
+            interface=interface,
             announcers=terms.announcers,
             places=first.places_with(GROUP),
         )
@@ -439,10 +476,18 @@ class Translator:
                 places=first.places,
             )
             return evolve(grant, vip=evolve(vip, group=group.name, places=first.places), group=group)
+        vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
         if terms.has_device_groups and vip.interface != terms.interface:
-            return evolve(grant, vip=evolve(vip, group=f"{terms.group}-{vip.interface}"), device=vip.interface)
+            return evolve(grant, vip=vip, shared_group=vip.group)
         vip = evolve(vip, moves_group=vip.interface == terms.interface)  # no Service's device moves the others
-        return evolve(grant, vip=vip, is_near=not is_far)
+        return evolve(grant, vip=vip, shared_group=vip.group, is_far=is_far)
+
+    def _name_shared_group(self, address: IPAddress, interface: str) -> str:
+        """Return the group of an address that needs none of its own."""
+        terms = self._terms
+        device = f"-{interface}" if terms.has_device_groups and interface != terms.interface else ""
+        subgroup = f"{SUBGROUP}{address.packed[-1]}" if terms.spreads else ""
+        return f"{terms.group}{device}{subgroup}"
 
     def _leases(self, first: AddressRequest) -> Iterator[LeaseName]:
         """Yield the Leases that the addresses of `first` need; an object that may not share one adds none."""

@@ -1,0 +1,128 @@
+"""Reports addresses without a holder in Events, so that a Service's last Event never names a holder that is gone."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from anyio import current_time, sleep
+from attrs import frozen
+
+from kubevip import in_turns
+from kubevip.status import list_some
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable, Mapping
+
+    from kubevip import IPAddress, Latest, Snapshot
+    from kubevip_source_k8s._cluster.publication import Publication
+    from kubevip_source_k8s._objects.translation import Translator
+
+#: The addresses are reviewed at this interval. An outage is reported when it has lasted longer than a failover can.
+REVIEW_SECONDS, OUTAGE_SECONDS = 2.0, 5.0
+
+_PER_TURN, _MOST_NODES = 100, 3
+
+
+@frozen(kw_only=True)
+class _Outage:
+    """Why an address has no holder, and since when this node has seen that reason."""
+
+    reason: str
+    since: float
+
+
+@frozen(kw_only=True)
+class _Finding:
+    """The `holder` of an address if it is known; or the `reason` why it has none."""
+
+    holder: str | None = None
+    reason: str = ""
+
+
+class OutageReports:
+    """Sends the Event `NoHolder`, and `AddressHeld` when that outage is over. Events wait for the rate limit.
+
+    :param why_nobody_leads: see `Host.why_nobody_leads`.
+    """
+
+    def __init__(
+        self, translator: Translator, publication: Publication, why_nobody_leads: Callable[[str, str], str]
+    ) -> None:
+        self._translator, self._publication, self._why_nobody_leads = translator, publication, why_nobody_leads
+        self._outages: dict[IPAddress, _Outage] = {}
+        self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
+        self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
+
+    async def run(self, status: Latest[Snapshot]) -> None:
+        """Review the addresses, until cancelled."""
+        while True:
+            await sleep(REVIEW_SECONDS)
+            groups = await self._review_groups(status.value)
+            addresses = self._translator.addresses()
+            for address in (self._outages.keys() | self._reported.keys()) - addresses.keys():
+                self._outages.pop(address, None)
+                self._reported.pop(address, None)
+            async for address in in_turns(addresses, _PER_TURN):
+                self._review(address, groups)
+
+    async def _review_groups(self, snapshot: Snapshot) -> dict[str, _Finding]:
+        """Return the finding for each group for which this node is a candidate."""
+        findings: dict[str, _Finding] = {}
+        async for group in in_turns(snapshot.groups, _PER_TURN):
+            holder = self._publication.node if group.is_leading else group.leader
+            if holder is not None or group.has_many_holders:
+                findings[group.name] = _Finding(holder=holder)
+            else:
+                reason = self._why_nobody_leads(group.election, group.name) or group.problem
+                findings[group.name] = _Finding(reason=reason or "no node has been elected")
+        return findings
+
+    def _review(self, address: IPAddress, groups: Mapping[str, _Finding]) -> None:
+        vip = self._translator.vip_of(address)
+        finding = groups.get(vip.group) if vip is not None else _Finding(reason=self._explain_other(address))
+        if finding is None:  # the candidacy is about to begin
+            return
+        reason = finding.reason
+        if not reason:
+            self._outages.pop(address, None)
+            self._report_end(address, finding.holder)
+        elif (outage := self._outages.get(address)) is None or outage.reason != reason:
+            self._outages[address] = _Outage(reason=reason, since=current_time())
+        elif current_time() >= outage.since + OUTAGE_SECONDS:
+            self._report_outage(address, reason)
+
+    def _explain_other(self, address: IPAddress) -> str:
+        """Say why an address that this node cannot hold has no holder; "" if it has one, or may have."""
+        if (elsewhere := self._translator.find_elsewhere(address)) is None:
+            return ""
+        if elsewhere.nodes is not None and not elsewhere.nodes:
+            return "externalTrafficPolicy is Local, and no node has a ready endpoint"
+        reason = self._why_nobody_leads(elsewhere.election, elsewhere.group)
+        if not reason or elsewhere.nodes is None:
+            return reason
+        nodes = list_some(sorted(elsewhere.nodes), _MOST_NODES)
+        return f"{reason}; externalTrafficPolicy is Local, so kubevip has to run on a node with an endpoint ({nodes})"
+
+    def _report_outage(self, address: IPAddress, reason: str) -> None:
+        reported = self._reported.setdefault(address, {})
+        for key in self._translator.sharers(address):
+            if reported.get(key) != reason and self._send(key, "NoHolder", f"{address} has no known holder: {reason}"):
+                reported[key] = reason
+
+    def _report_end(self, address: IPAddress, holder: str | None) -> None:
+        """Report the holder. It may not do so itself, because this node may only have lost sight of it."""
+        if (reported := self._reported.get(address)) is None:
+            return
+        note = f"{address} is held by node {holder}" if holder else f"{address} is held again"
+        sharers = self._translator.sharers(address)
+        for key in tuple(reported):
+            if key not in sharers or self._send(key, "AddressHeld", note, is_warning=False):
+                del reported[key]
+        if not reported:
+            del self._reported[address]
+
+    def _send(self, key: Hashable, reason: str, note: str, *, is_warning: bool = True) -> bool:
+        # Nodes that say the same at the same time make one Event, and the next outage makes another one.
+        when = str(int((current_time() + self._wall_clock_ahead) / OUTAGE_SECONDS))
+        return self._publication.try_to_send(key, reason, note, when=when, is_warning=is_warning)
