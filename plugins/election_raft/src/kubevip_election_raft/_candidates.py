@@ -92,8 +92,9 @@ class Candidate:
             self._needs_probes = needs_probes
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
             return
-        leaving = next(filter(None, map(state.leaving.get, self.groups)), None)
-        placement = next(filter(None, map(state.agreed.placements.get, self.groups)), None)
+        leaving = next((state.leaving[it] for it in self.groups if it in state.leaving), None)
+        placements = state.agreed.placements
+        placement = next((placements[it] for it in self.groups if it in placements), None)
         is_elsewhere = placement is not None and placement.process.name != self.own
         following = Following(
             leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,

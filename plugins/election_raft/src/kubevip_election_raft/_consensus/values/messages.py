@@ -197,7 +197,7 @@ class Offers:
     @cached_property
     def split(self) -> SplitOffers:
         """The offers as far as subgroups are concerned."""
-        parents = frozenset(filter(None, map(parent_of, self.by_group)))
+        parents = frozenset([parent_of(it.group) for it in self.offers]) - {""}
         if not parents:
             return SplitOffers()
         return SplitOffers(
