@@ -535,7 +535,7 @@ others:
     rules.0.denied: [198.51.100.128/25]
     rules.0.internal: true
     cluster: [10.244.0.0/16]
-- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, beforeNat: [192.0.2.7], devices: {192.0.2.7: [e0]}}}
+- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, beforeNat: [192.0.2.7], devices: {192.0.2.7: [e0]}, resetUnknown: [192.0.2.7]}}
 - {of: source file, at: sources.more, start: {type: file, path: $more}, edits: {path: $more2}}
 - of: source dhcp
   at: sources.dhcp
@@ -630,4 +630,4 @@ kubernetes:  # the API server is away: these edits show that the file's own addr
 - of: source k8s
   at: sources.k8s
   start: {kubeconfig: $kubeconfig, election: single}
-  edits: {group & election: [web, null], mode: configmap, configMap: other}
+  edits: {resetUnknown: true, spread: true, group & election & spread: [web, null, null], mode & resetUnknown: [configmap, null], configMap: other}
