@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import CaFile, ClientCertificateFile, Duration, ServerCertificateFile
-from kubevip_dataplane.pem import FOLDER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -234,6 +233,8 @@ class BackendTls:
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
     """Yield the files that `tls` and `backendTls` name, each with the path of its key."""
+    from kubevip_dataplane.pem import FOLDER  # a plugin's entry module loads this one, and no more of the library
+
     if front is not None:
         for index, certificate in enumerate(front.certificates):
             yield ("tls", "certificates", index), certificate.files
