@@ -11,7 +11,6 @@ from attrs import field, frozen
 
 from kubevip import BackendCheck, Duration, Secret, ServedName
 from kubevip_dataplane.options import BackendTls, find_bad_timeouts
-from kubevip_dataplane.patterns import compile_pattern
 from kubevip_proxy_http._message.grammar import TOKEN
 
 #: The longest text that the proxy answers with.
@@ -91,7 +90,7 @@ class Condition:
         if len(self.tests) != 1:
             raise ValueError("expected one of is, begins, ends, contains, hasLabels, matches, with at least one text")
         for pattern in self.matches:
-            compile_pattern(pattern)
+            _count_groups(pattern)
         if (self.of == "field") != bool(self.field_name):
             raise ValueError("`of: field` and the key field go together")
         if self.field_name and not re.fullmatch(TOKEN.decode(), self.field_name):
@@ -122,7 +121,7 @@ class Rewrite:
     """The whole new path. A backslash and a digit 1-9 stand for that group of the match."""
 
     def __attrs_post_init__(self) -> None:
-        groups = compile_pattern(self.pattern).groups
+        groups = _count_groups(self.pattern)
         if not re.fullmatch(r"(?=[/\\])(?:\\[1-9]|(?![?#\\])[!-~])+", self.to):
             raise ValueError(f"to: expected a path without a query, like /api/\\1, got {self.to[:80]!r}")
         if any(int(it) > groups for it in re.findall(r"\\([1-9])", self.to)):
@@ -266,3 +265,13 @@ def find_bad_cookie(name: str | None) -> list[str]:
     if name is None or re.fullmatch(r"[0-9A-Za-z_-]{1,64}", name):
         return []
     return [f"cookieAffinity: expected 1-64 letters, digits, _ or -, got {name[:80]!r}"]
+
+
+def _count_groups(pattern: str) -> int:
+    """Return the number of groups in a regular expression.
+
+    :raises ValueError: when `pattern` is none.
+    """
+    from kubevip_dataplane.patterns import compile_pattern  # every command loads this module, and few need that one
+
+    return compile_pattern(pattern).groups
