@@ -9,6 +9,7 @@ import sys
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
+from tests.admission import wait_for_idle_cpu
 
 CPUS = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
@@ -16,7 +17,7 @@ WORKERS = {
     "quick": CPUS,
     "computing": CPUS,
     "packaging": CPUS,
-    "realtime": 3 * CPUS,  # these tests mostly wait
+    "realtime": 2 * CPUS,  # these tests mostly wait
     "timed": 0,  # one test at a time, in pytest's own process
 }
 """The stages in their order, and how many tests of each run at a time."""
@@ -97,6 +98,15 @@ def pytest_collection_modifyitems(config, items):
     config.stash[_left_out] = len(others)
     if hasattr(config, "workeroutput"):
         config.workeroutput["left_out"] = len(others)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item):
+    """Let a long test wait for room, before its time limit begins."""
+    is_long = "slow" in _markers(item) or item.path.parent.name in ("integration", "lab", "judges")
+    if is_long and item.config.getoption("stage") == "realtime" and hasattr(item.config, "workerinput"):
+        wait_for_idle_cpu(CPUS)
+    return (yield)
 
 
 @pytest.hookimpl(optionalhook=True)
