@@ -13,8 +13,10 @@ This module imports only the standard library, so that workers and cleanup actio
 
 from __future__ import annotations
 
-import os
-import ssl
+TYPE_CHECKING = False  # the module typing is not worth its memory here
+if TYPE_CHECKING:
+    import os
+    import ssl
 
 
 def make_tls_context(
@@ -33,6 +35,8 @@ def make_tls_context(
     :param verify: False: a client accepts any server.
     :raises OSError: when the CAs cannot be read, or are no certificates.
     """
+    import ssl  # it takes 6 MB, and most commands load this module without needing it
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Place, Problem, Provider, Severity, hookimpl
+from kubevip import Description, Place, Problem, Provider, Severity, hookimpl, make_tls_context
 from kubevip_checks._config import HttpConfig, ProcessConfig, TcpConfig, show_server
 
 if TYPE_CHECKING:
@@ -50,8 +50,6 @@ def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> 
 def _try_ca_file(config: TcpConfig | HttpConfig, outlook: Outlook) -> tuple[Problem, ...]:
     if isinstance(config, TcpConfig) or config.ca_file is None:
         return ()
-    from kubevip import make_tls_context  # imports ssl
-
     return outlook.try_file("caFile", config.ca_file, lambda path: make_tls_context(ca_file=path))
 
 

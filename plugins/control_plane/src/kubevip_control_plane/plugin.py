@@ -6,7 +6,7 @@ import os
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from kubevip import Command, Description, Provider, hookimpl
+from kubevip import Command, Description, Provider, hookimpl, make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description
 
     The installer may not have made them yet, so a missing file counts only against an edit of a running node.
     """
-    from kubevip import make_tls_context  # imports ssl
     from kubevip_control_plane._check.apiserver import url_of
 
     def load_pair(path: Path) -> None:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Provider, hookimpl
+from kubevip import Description, Provider, hookimpl, make_tls_context
 from kubevip_webhook._config import WebhookConfig
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Obse
 
 def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
     """Describe the changes that are posted, and their server; try the files."""
-    from kubevip import make_tls_context  # imports ssl
     from kubevip_webhook._posting import read_token
 
     problems = outlook.try_file("tokenFile", config.token_file, read_token)
