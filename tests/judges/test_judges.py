@@ -25,7 +25,9 @@ JUDGED_ELSEWHERE = {
 @pytest.mark.netns
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("peer", "judge"), [("haproxy", haproxy), ("keepalived", keepalived)])
+@pytest.mark.parametrize(
+    ("peer", "judge"), [("haproxy", haproxy), pytest.param("keepalived", keepalived, marks=pytest.mark.timed)]
+)
 def test_clients_servers_and_scripts_see_the_same_as_with_the_peer(tmp_path, peer, judge):
     find_program(peer)
     result = call(partial(judge.judge, range(judge.BATCH), tmp_path))

@@ -83,6 +83,7 @@ def test_one_group_moves_without_a_transaction(wire, shell) -> None:
         fence.lead({"api": GATE})
         assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}
     assert wire.answers("10.9.0.100") == {"arp", "ping"}
+    assert generation() == before
     next(will.withdraw(will.make(TABLE, {})))
     assert wire.answers("10.9.0.100") == wire.answers("2001:db8:9::100") == set()
     assert generation() == before

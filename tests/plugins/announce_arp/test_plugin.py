@@ -38,7 +38,8 @@ def outlook(*vips: VirtualIP, **devices: str) -> Outlook:
 
 @pytest.mark.process
 def test_entry_module_is_as_core_wants_it() -> None:
-    assert [provider.name for _, provider in check_plugin(plugin).providers] == ["address", "arp"]
+    names = [provider.name for _, provider in check_plugin(plugin).providers]
+    assert names == ["address", "arp", "virtual-routes"]
 
 
 def test_plan_names_device_addresses_lifetime_and_fence() -> None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.k8s")
 
-REQUEST_SECONDS = 5.0
+REQUEST_SECONDS = 10.0
 
 
 class GroupSecret:
