@@ -35,10 +35,10 @@ def find_stage(item):
     """Return the stage of a test. The first rule that applies decides."""
     markers = _markers(item)
     is_on_trio = hasattr(item, "callspec") and "trio" in item.callspec.params.values()
-    if "quick" in markers and not is_on_trio:
-        return "quick"
     if "timed" in markers:
         return "timed"
+    if "quick" in markers and not is_on_trio:
+        return "quick"
     if "packaging" in markers:
         return "packaging"
     if markers & REAL_TIME_MARKERS:

@@ -73,6 +73,7 @@ def test_order_to_replaced_tables_opens_nothing(wire, shell) -> None:
     assert wire.answers("10.9.0.100") == set()
 
 
+@pytest.mark.timed  # on a busy machine the fence may fall back to a transaction, which is correct
 def test_one_group_moves_without_a_transaction(wire, shell) -> None:
     """Also a hundred times in a second, and at last by the will."""
     fence = make_fence()
