@@ -32,7 +32,7 @@ _SEQUENCE = 0x30
 
 
 class Identity(NamedTuple):
-    """What a certificate is chosen by: its DNS names in lower case, and the identifier of its key's algorithm."""
+    """The server chooses a certificate by these: its DNS names in lower case, and the ID of its key's algorithm."""
 
     names: Sequence[str]
     key_type: bytes

@@ -53,7 +53,7 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
 
 
 def _doubt(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
-    """Find routes that miss their requests, and an access log without a folder."""
+    """Find routes that miss their requests, and an access log without a directory."""
     for index, route in enumerate(options.routes):
         if why := route.why_misread():  # of a guard or an answer that is an error already
             yield balancer.places.problem(why, "http", "routes", index, severity=Severity.WARNING)

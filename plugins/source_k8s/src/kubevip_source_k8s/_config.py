@@ -216,7 +216,7 @@ class K8sSourceConfig(ApiOptions):
     only_service_ports: bool = False
     """Whether traffic to an address is dropped unless it is for a port of its Services."""
     reset_unknown: bool = False
-    """Whether the clients of a previous holder get a reset, instead of reaching a Pod that kube-proxy picks anew."""
+    """Whether the clients of a previous holder get a reset, instead of reaching another Pod through kube-proxy."""
     events: bool = True
     """Whether an object's outcome is reported in Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)

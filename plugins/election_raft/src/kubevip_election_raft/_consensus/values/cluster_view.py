@@ -1,4 +1,4 @@
-"""What a Kubernetes API server knows about the members, as a member last read it from its group file."""
+"""Holds the facts about the members that come from a Kubernetes API server, through the group file."""
 
 from __future__ import annotations
 

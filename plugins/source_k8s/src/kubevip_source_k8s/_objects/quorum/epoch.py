@@ -62,7 +62,7 @@ class EpochRecord:
 
 @frozen(kw_only=True)
 class MemberReport:
-    """What this node's election last reported. `voters` and `index` are those that it wants in the record."""
+    """The last report of this node's election. The election asks the agent to record `voters` and `index`."""
 
     is_running: bool = False
     epoch: int = 0
