@@ -103,7 +103,8 @@ def test_every_setting_is_described_below_it(module: str) -> None:
 def nested(cls: type) -> set[type]:
     """Return the attrs classes of the same plugin that the fields of `cls` are made of, at any depth."""
     root = cls.__module__.partition(".")[0]
-    found, waiting = set[type](), [cls]
+    found = set[type]()
+    waiting = [cls]
     while waiting and root != "kubevip":  # the core's own values are documented as such
         for field in attrs.fields(attrs.resolve_types(waiting.pop())):
             for part in parts(field.type):

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from kubevip._contract.roles import GroupName as GroupName
     from kubevip._contract.roles import MemberName as MemberName
     from kubevip._contract.roles import NodeName as NodeName
+    from kubevip._contract.roles import OutputFile as OutputFile
     from kubevip._contract.roles import Secret as Secret
     from kubevip._contract.roles import ServedName as ServedName
     from kubevip._contract.roles import ServerCertificateFile as ServerCertificateFile
@@ -111,8 +112,8 @@ _HOMES = {
         ),
         "kubevip._contract.backend_check": "BackendCheck CheckStep",
         "kubevip._contract.roles": (
-            "CaFile CertificateSource ClientCertificateFile CommandLine GroupName MemberName NodeName Secret"
-            " ServedName ServerCertificateFile VirtualAddress"
+            "CaFile CertificateSource ClientCertificateFile CommandLine GroupName MemberName NodeName OutputFile"
+            " Secret ServedName ServerCertificateFile VirtualAddress"
         ),
         "kubevip._contract.scalars": "Duration IPAddress Port",
         "kubevip._contract.desired": (

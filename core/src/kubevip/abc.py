@@ -1,9 +1,9 @@
 """The protocols that plugins implement, with the duties of both sides.
 
-They are structural: nothing has to be inherited. They cannot grow without breaking third parties, so new abilities
-come as new optional protocols (`Supports...`), found with `isinstance`. There are two shapes: a service that reports is
-`async def run(...)`; a service that holds a resource is `async with thing(...)`. The core owns every task, scope and
-restart.
+The protocols are structural, so a plugin inherits nothing. Adding a method would break third-party plugins, so each new
+capability is a separate optional protocol (`Supports...`), which the core detects with `isinstance`. Services have two
+shapes: a service that reports has `async def run(...)`, and a service that holds a resource is an async context
+manager. The core owns all tasks and cancel scopes, and restarts failed services.
 """
 
 from __future__ import annotations
@@ -47,24 +47,25 @@ class Election(Protocol):
     """Decides which node leads a group."""
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand for `candidacy.group` until cancelled.
+        """Make this node a candidate for `candidacy.group` until cancelled.
 
-        Not a proof of mutual exclusion by itself: the fence is the announcer's.
+        The election alone does not prevent split brain. The announcer's fence does: it makes the kernel silence an
+        address when the lease has expired.
 
         The implementer
         1. reports each change and each renewal, from the event-loop thread;
-        2. never repeats a term for a group within this process, also when its record was deleted and made again;
+        2. never repeats a term for a group within this process, even if its record was deleted and created again;
         3. gives `valid_until` in `anyio.current_time()`, measured from BEFORE the request that renewed it was sent,
            and before the moment at which another node may take over by at least the time that a withdrawal takes
            (or says by `Provider.is_exclusive` that it cannot know that moment);
         4. retries transient faults itself;
-        5. releases only when cancelled, within `candidacy.grace_seconds` (the core cannot cut through its shield); on
-           an error of its own it raises WITHOUT releasing, because the address is still up;
+        5. releases the lease only when cancelled, within `candidacy.grace_seconds` (the core cannot interrupt a
+           shielded release); after an internal error it raises WITHOUT releasing, because the address is still up;
         6. never reports after returning;
-        7. makes no promise to any node for one longest lease after a start.
+        7. promises nothing to any node after a start, until the longest possible lease has passed.
 
-        The core calls it once at a time for a group, with any number of groups side by side, and cancels it only when
-        the work that was guarded by its reports has unwound.
+        The core makes at most one call at a time for each group, and calls for different groups run concurrently. It
+        cancels the call only after all work that depends on the reported leadership has stopped.
         """
 
 
@@ -77,11 +78,11 @@ class Announcer(Protocol):
         """Keep `vip` reachable here while the body runs.
 
         The implementer
-        1. enters when the first announcement was sent, and leaves withdrawn, also when cancelled, within its own
-           short grace;
+        1. enters when it has sent the first announcement, and withdraws the address on exit, even when cancelled,
+           within a short grace period of its own;
         2. restores the address when another program removes it, and reports its health;
-        3. asks `tenure.remaining_seconds > 0` right before every frame, every renewal of an address and of a fence;
-        4. raises `AnnounceError` when the address cannot be raised, naming it and the remedy.
+        3. checks `tenure.remaining_seconds > 0` right before it sends a frame, or renews an address or a fence;
+        4. raises `AnnounceError` when it cannot assign the address; the message names the address and the remedy.
 
         The core opens the announcers of an address in the order the configuration lists them and leaves them in
         reverse.
@@ -90,7 +91,7 @@ class Announcer(Protocol):
 
 
 class Proxy(Protocol):
-    """Listens and relays."""
+    """Listens for clients and relays their traffic to backends."""
 
     def serve(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
@@ -115,7 +116,7 @@ class ConfigSource(Protocol):
 
 
 class Agent(Protocol):
-    """A task that runs for long."""
+    """A long-running background task."""
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Run until cancelled; raise to be restarted."""
@@ -132,10 +133,11 @@ class Check(Protocol):
     """Probes the health of a node or a backend."""
 
     async def probe(self, target: Target) -> CheckResult:
-        """Probe once. Interval, timeout, rise and fall are the caller's.
+        """Probe once. The caller handles interval, timeout, rise and fall.
 
-        Return a result for any answer of the target, and for its silence; a bad result has a reason of one line. An
-        exception counts as a failure, too, and the next probe comes after a growing pause. Ends at once when cancelled.
+        Return a result for any response of the target, and also if the target does not respond. A bad result has a
+        reason of one line. An exception counts as a failure, too, and the next probe follows after a growing pause. The
+        probe must end at once when it is cancelled.
         """
         ...
 
@@ -144,14 +146,15 @@ class Check(Protocol):
 class SupportsPreparation(Protocol):
     """An announcer that gets ready for an address long before it has to announce it.
 
-    It opens, builds and records in advance, so that this work costs nothing during a takeover.
+    The announcer opens its sockets, builds its frames and saves its records in advance, so that this work does not
+    lengthen a failover.
     """
 
     def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[Latest[Health] | None]:
         """Be ready to announce `vip` while the body runs; touches neither the wire nor the kernel for the address.
 
         Raise `AnnounceError` when it could not be announced here: another node that is ready is then preferred.
-        To report trouble that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
+        To report a problem that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
         counts while this node does not hold the address.
         """
         ...
@@ -159,45 +162,47 @@ class SupportsPreparation(Protocol):
 
 @runtime_checkable
 class SupportsOptions(Protocol):
-    """An announcer that applies the edited options of an address in place, so that the address stays up."""
+    """An announcer that applies the edited options of an address without a restart, so that the address stays up."""
 
     def change_options(self, vip: VirtualIP) -> bool:
-        """Go on with `vip.options` for an address that is prepared or announced; return False to have it restarted."""
+        """Apply `vip.options` to an address that is prepared or announced; return False to request a restart."""
         ...
 
 
 @runtime_checkable
 class SupportsBatches(Protocol):
-    """An announcer that raises and silences many addresses in one go.
+    """An announcer that assigns ("raises") and silences many addresses in one batch.
 
-    The core raises and silences every address in a batch with all that move at the same moment. Afterwards it enters
-    `announce` to hold each address, and leaves it to take the address off. If an announcer of an address lacks these
-    methods, an adapter stands for all of them, and leaves the raising and withdrawing to their `announce`.
+    The core puts all addresses that move at the same moment into one batch. After `raise_all` it enters `announce` to
+    hold each address, and after `silence_all` it leaves `announce` to remove the address. If any announcer of an
+    address lacks these methods, the core uses only `announce` of all announcers for that address.
     """
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Make prepared addresses reachable, each in its tenure; return the names of the raised addresses.
+        """Make prepared addresses reachable, each in its tenure; return the names of the assigned addresses.
 
-        An address that needs longer, or cannot be raised, is left out. It is passed once more in the same tenure, when
-        the others are up, and may take its time then. `announce` deals with any address that is still left out, and
-        says why. `silence_all` may be called meanwhile. If `announce` is not entered for an address by the end of its
-        tenure, or of its preparation, the implementer withdraws it.
+        Leave out an address that needs longer, or cannot be assigned. The core passes that address once more in the
+        same tenure, when the other addresses are up, and the second call may take longer. If the address is left out
+        again, `announce` handles it and reports the reason. `silence_all` may be called while this method runs. If the
+        core has not entered `announce` for an address when its tenure or its preparation ends, the implementer
+        withdraws the address.
         """
         ...
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
-        """Let no address of these tenures answer any more; return False if that cannot be promised.
+        """Stop all addresses of these tenures from answering; return False if that cannot be guaranteed.
 
-        The election gives the groups to others then, before `announce` is left for each address.
+        After this call the election gives the groups to other nodes, before the core leaves `announce` for each
+        address.
         """
         ...
 
 
 @runtime_checkable
 class SupportsStandby(Protocol):
-    """A proxy that gets a bound listener ready long before its address is raised here.
+    """A proxy that gets a bound listener ready long before its address is assigned here.
 
-    It opens its resources in advance, so that they cost nothing during a takeover.
+    It opens its resources in advance, so that they cost nothing during a failover.
     """
 
     def stand_by(
@@ -213,10 +218,10 @@ class SupportsStandby(Protocol):
 
 @runtime_checkable
 class SupportsEdits(Protocol):
-    """A `Serving` or `Standby` that takes changed keys while it runs. Any other listener is restarted for them."""
+    """A `Serving` or `Standby` that applies configuration changes while it runs. Other listeners are restarted."""
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`, which has the same protocol, address and port; return False to be restarted instead.
+        """Apply `listener`, which has the same protocol, address and port; return False to request a restart.
 
         Returns at once. No connection ends, none is refused, and the results of checks stay.
         """
@@ -228,7 +233,7 @@ class SupportsQuickClose(Protocol):
     """A `Standby` that can listen again while it still resets the connections of its last tenure."""
 
     def stop_waiting(self) -> None:
-        """Let the `close` for the last tenure return at once, whether it has begun or not. The resets go on.
+        """Let the `close` for the last tenure return at once, whether it has begun or not. The resets continue.
 
         Without such a `close` this does nothing. The core calls it whenever the node begins to lead the group.
         """
@@ -249,7 +254,7 @@ class SupportsStatus(Protocol):
 
 @runtime_checkable
 class SupportsTakeover(Protocol):
-    """An announcer that cannot fall silent at once when its process hangs: its addresses only expire in time."""
+    """An announcer whose addresses keep answering for a while when its process hangs, until they expire."""
 
     @property
     def soonest_takeover_seconds(self) -> float:
@@ -272,10 +277,10 @@ class SupportsSlowStart(Protocol):
 
 @runtime_checkable
 class SupportsRequests(Protocol):
-    """A service that answers requests of the control socket (`kubevip raft add ...`).
+    """A service that answers requests from the control socket (`kubevip raft add ...`).
 
-    After `kubevip move` the core asks each such announcer "look" with {"group": NAME}. One that can see other nodes'
-    addresses returns {NAME OF A VIRTUAL IP: whether another node answers for it}.
+    After `kubevip move` the core sends the request "look" with {"group": NAME} to each announcer with this protocol. An
+    announcer that can see other nodes' addresses returns {NAME OF A VIRTUAL IP: whether another node answers for it}.
 
     The core logs each request of a client with its user and arguments, except "list" and "look", which change nothing.
     """
@@ -298,24 +303,24 @@ class SupportsPlacement(Protocol):
 
 @runtime_checkable
 class SupportsRelief(Protocol):
-    """An election that can place this node's groups elsewhere while they are still held here.
+    """An election that can transfer this node's groups to other nodes before this node withdraws its addresses.
 
-    So a graceful stop costs a client next to nothing: the next holder has decided, and asks, before the address goes
-    here. An announcer may have the method, too: it learns of the stop before any election does.
+    A graceful stop then causes almost no outage, because the next holder is chosen and waiting before the address is
+    withdrawn here. An announcer may have the method, too: the core calls it before it calls any election.
     """
 
     async def relieve(self) -> None:
-        """Place every group of this node elsewhere, and stand for no group that another node can hold.
+        """Transfer all groups of this node, and stop competing for groups that another node can hold.
 
-        Return when this node holds no group any more, or no other node can take the rest or be asked to; within 4 s,
-        or a millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining
-        groups are withdrawn and released then.
+        Return when this node holds no group, or when no reachable node can take the remaining groups. The limit is 4 s,
+        or one millisecond for each group if that is more. The candidacies continue until they are cancelled, and the
+        remaining groups are withdrawn and released then.
         """
 
 
 @runtime_checkable
 class SupportsHandover(Protocol):
-    """A service that the next version of kubevip goes on with, so that an upgrade is not noticed from outside.
+    """A service that can pass its state to the next version of kubevip, so that an upgrade causes no downtime.
 
     The control process becomes the next version by execve(2): nothing is withdrawn or released, and no task unwinds.
     The next version opens the service with `Host.handed_over`. An election, an announcer or a proxy that lacks this
@@ -325,10 +330,9 @@ class SupportsHandover(Protocol):
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Keep this service's leases, addresses or sockets for `seconds` without this process, while the body runs.
 
-        Yields a function that returns the handover; the core calls it in the last moment before this process becomes
-        another. If the upgrade fails, the body is left, and the service goes on as before. Raise a KubevipError to
-        refuse. The function may raise BlockingIOError while the service is busy: it is called again, for a second at
-        most.
+        Yields a function that returns the handover; the core calls it right before execve(2). If the upgrade fails, the
+        body is left, and the service continues as before. Raise a KubevipError to refuse the upgrade. The function may
+        raise BlockingIOError while the service is busy; the core then retries for at most a second.
         """
         ...
 
@@ -337,9 +341,10 @@ class SupportsHandover(Protocol):
 class SupportsFitness(Protocol):
     """An election that learns every node's `Candidacy.fitness` and moves a group to the fittest by itself.
 
-    A fitness of 0 means that the node is unfit, or can hold nothing of the group. From 1 to 49 it says how much the
-    node serves, where 1 is no client; from 50 on it serves all. A group moves only to a node whose `min(fitness, 50)`
-    is higher than the holder's. Without this protocol the core lets an unfit leader release and stand aside.
+    A fitness of 0 means that the node is unfit, or can hold no address of the group. A value from 1 to 49 says how many
+    clients the node can serve, where 1 means none. From 50 on the node serves all clients. A group moves only to a node
+    whose `min(fitness, 50)` is higher than the holder's. Without this protocol the core makes an unfit leader release
+    the lease and stay out of the election for a while.
     """
 
     @property
@@ -352,15 +357,16 @@ class SupportsFitness(Protocol):
 class SupportsMarks(Protocol):
     """An election that distinguishes its nodes from the nodes of any other cluster, even one configured alike.
 
-    Announcers put its marks into their frames, so that no node takes another cluster's address for one of its own
-    group.
+    A mark is an identifier that announcers put into their frames. With marks, a node does not mistake another cluster's
+    announcement for that of a peer.
     """
 
     def marks(self, group: str) -> Sequence[str]:
         """Return the marks of the nodes that elect a holder for `group`, this node first.
 
-        Each has a mark of its own, or all share one. No node of another cluster has any of them. Empty while they are
-        not known. Called from the event loop for every announcement, must be cheap.
+        Either each node has its own mark, or all nodes share one. No node of another cluster has any of these marks.
+        Return an empty sequence while they are unknown. The event loop calls this for every announcement, so it must be
+        cheap.
         """
         ...
 
@@ -404,7 +410,7 @@ ServiceT_co = TypeVar("ServiceT_co", covariant=True)  #: The service that a prov
 
 @frozen(kw_only=True)
 class Provider(Generic[ConfigT, ServiceT_co]):
-    """One offer of a plugin: a name, a configuration class, and how to open an instance.
+    """Describes one service that a plugin offers: its name, its configuration class, and how to open an instance.
 
     Make it a module-level constant: only then do type checkers compare `config` with `open`.
     """
@@ -424,13 +430,15 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     checks_backends: bool = False
     """Proxies: whether it runs `Listener.health_check` on backends; else a load balancer with one is refused."""
     passes_on: Callable[[LoadBalancer], bool] | None = None
-    """Proxies: whether a load balancer takes no port, so that its own nodes can be its backends on the same port."""
+    """Proxies: whether a load balancer binds no port, so that the nodes can be its backends on the same port."""
     describe: Callable[[ConfigT, Outlook], Description] | None = None
     """Describes an instance's actions on this machine, for `kubevip check` and `kubevip plan`; touches nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None
     """Examines this machine and everything that an instance needs to reach, for `kubevip doctor`.
 
-    It may ask the network, and measure; it leaves nothing behind, disturbs no daemon that runs, and has 15 s."""
+    It may use the network and take measurements. It must leave nothing behind, must not disturb a running daemon, and
+    has 15 s.
+    """
     sockets: Callable[[ConfigT], Iterable[Socket]] | None = None
     """Returns the sockets of an instance, on any node; the core refuses a load balancer that needs one of them."""
     stays_open: Callable[[ConfigT], bool] | None = None
@@ -444,7 +452,7 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     needs_one_holder: bool = False
     """Announcers: whether two holders would disturb each other; it is then refused in a group with many holders."""
     default: Callable[[Mapping[str, str]], Section | None] | None = None
-    """Sources: makes a section of the environment, in place of a configuration file; returns None if it cannot.
+    """Sources: builds a section from environment variables if there is no file; returns None if it cannot.
 
     Called only when no file was named, the usual one is not there, and `--plugins` names the plugin. `KUBEVIP_PLUGINS`
     has the names of all loaded plugins.
@@ -457,11 +465,11 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     claims: Callable[[ConfigT], str] | None = None
     """Names an instance's exclusive resource ("Lease kube-system/x"), "" for none; a second claim of it is refused."""
     foresee: Callable[[ConfigT], Desired] | None = None
-    """Sources: returns the items that the source names for any input, for `kubevip check` and `plan`.
+    """Sources: predicts the items that the source publishes for any input, for `kubevip check` and `plan`.
 
-    These are its own elections and groups, and an item that stands for all of its kind. Their problems are placed in
-    the source's section if they have no line. A virtual IP that is `incomplete` is shown as one whose address comes
-    later.
+    These are the source's own elections and groups, and one example item of each kind. A problem of such an item is
+    reported at the source's section if it has no line number. A virtual IP that is `incomplete` is shown as waiting for
+    its address.
     """
     problem_kinds: Mapping[str, str] = field(factory=dict[str, str])
     """The kinds of problem that an instance reports in `problem_details` of its status, and what each means."""

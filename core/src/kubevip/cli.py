@@ -4,6 +4,7 @@ from kubevip._cli.main import add_configuration_arguments, whole_parser
 from kubevip._cli.quoting import needs_quotes
 from kubevip._config.options import Options, options_from
 from kubevip._config.resolved import ResolvedInstance
+from kubevip._config.review.files import ConfiguredFile
 from kubevip._config.structuring.scalars import key_of
 from kubevip._config.survey import Answer, Survey, survey
 from kubevip._plugins.machine import read_machine
@@ -11,6 +12,7 @@ from kubevip._plugins.registry import installed_providers
 
 __all__ = [
     "Answer",
+    "ConfiguredFile",
     "Options",
     "ResolvedInstance",
     "Survey",

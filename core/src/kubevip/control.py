@@ -33,8 +33,8 @@ OFFLINE_COMMANDS_NAME = "offline-commands.jsonl"  #: The file of `Client.record_
 REQUEST_LIMIT = 1 << 16  # bytes of one request
 ANSWER_LIMIT = 1 << 24  # bytes of one answer; the status of ten thousand addresses takes some three million
 TIMEOUT_SECONDS = 75.0  # longer than a daemon takes over a request
-_ANSWER_SECONDS = 0.1  # a daemon that holds a group hangs when its lease is over, and it is silent for so long
-_PATIENCE_SECONDS = 10.0  # then a follower says that it has not found its group: the name may be misspelt
+_MIN_SILENCE_SECONDS = 0.1  # the shortest silence after which a daemon counts as hung
+_WARN_AFTER_SECONDS = 10.0  # then `follow` warns that the group is missing, because its name may be misspelt
 _PATH_LIMIT = 107  # bytes that sockaddr_un has for a path, its end not counted (unix(7))
 
 
@@ -43,7 +43,7 @@ class HungUpError(ControlError):
 
 
 class Client:
-    """Speaks to the daemon of one state directory; each request has a connection of its own. Blocks."""
+    """A blocking client for the daemon of one state directory. Each request uses its own connection."""
 
     def __init__(self, place: Path | str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """Remember the socket's path; only a request opens it.
@@ -70,14 +70,15 @@ class Client:
         """
         message: dict[str, object] = {"verb": verb, "args": dict(args or {}), "user": _find_user()}
         if target is not None:
-            message["target"] = {"kind": target[0], "name": target[1]}
+            kind, name = target
+            message["target"] = {"kind": kind, "name": name}
         line = json.dumps(message, separators=(",", ":")).encode() + b"\n"
         if len(line) > REQUEST_LIMIT:
             raise ControlError(f"the request {verb!r} is larger than {REQUEST_LIMIT} bytes")
         pid = 0
         try:
             with self._connected() as connection:
-                pid = _peer_of(connection)
+                pid = _peer_pid(connection)
                 connection.sendall(line)
                 answer = _read_line(connection)
         except TimeoutError as exc:
@@ -123,28 +124,36 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
     :raises NotPermittedError: when this user may not speak to the daemon.
     :raises ControlError: when the daemon is too old for this.
     """
-    held, changes, lease_seconds, warn_at = dict[str, int](), None, 2.0, time.monotonic() + _PATIENCE_SECONDS
+    held = dict[str, int]()
+    changes = None
+    lease_seconds = 2.0
+    warn_at = time.monotonic() + _WARN_AFTER_SECONDS
     while True:
         if time.monotonic() > warn_at:
-            warn_at, what = math.inf, f"the group {group!r}" if group else "any group"
+            warn_at = math.inf
+            what = f"the group {group!r}" if group else "any group"
             sys.stderr.write(f"kubevip: still waiting for a daemon at {place} that has {what}\n")
-        client = Client(place, timeout_seconds=lease_seconds / 2 + max(lease_seconds / 2, _ANSWER_SECONDS))
+        client = Client(place, timeout_seconds=lease_seconds / 2 + max(lease_seconds / 2, _MIN_SILENCE_SECONDS))
         try:
             answer = client.request("groups", {"group": group, "changes": changes, "seconds": lease_seconds / 2})
-            status, changes = read_status(answer), cast("dict[str, object]", answer)["changes"]
+            status = read_status(answer)
+            changes = cast("dict[str, object]", answer)["changes"]
             led = {it.name: it.term for it in status.groups if it.is_leading and it.lease_seconds_left != 0}
-            raised = {name for name, term in led.items() if held.get(name) == term}
-            if len(raised) < len(led):  # the whole status is dear, so it is read only when a tenure begins
+            up = {name for name, term in led.items() if held.get(name) == term}
+            if len(up) < len(led):  # the full status is expensive, so read it only when a tenure begins
                 vips = read_status(Client(place, timeout_seconds=5.0).request("status")).vips
-                raised |= {it.group for it in vips if it.is_held} | (led.keys() - {it.group for it in vips})
+                up |= {it.group for it in vips if it.is_held} | (led.keys() - {it.group for it in vips})
         except (NoDaemonError, HungUpError):
-            held, changes, lease_seconds = {}, None, 2.0
+            held = {}
+            changes = None
+            lease_seconds = 2.0
             yield {}
-            time.sleep(_ANSWER_SECONDS)  # noqa: TID251 -- this function blocks
+            time.sleep(_MIN_SILENCE_SECONDS)  # noqa: TID251 -- this function blocks
             continue
-        held = {name: term for name, term in led.items() if name in raised}
+        held = {name: term for name, term in led.items() if name in up}
         lease_seconds = min([2.0, *(it.lease_seconds_left or 2.0 for it in status.groups if it.name in held)])
-        holders, warn_at = dict.fromkeys(held, status.node), math.inf if status.groups else warn_at
+        holders = dict.fromkeys(held, status.node)
+        warn_at = math.inf if status.groups else warn_at
         yield {
             it.name: it._replace(is_leading=it.name in held, leader=holders.get(it.name, it.leader))
             for it in status.groups
@@ -176,7 +185,9 @@ async def holding(group: str, *, state_dir: Path | str | None = None) -> AsyncGe
                 pass
         body.cancel()
 
-    thread, body, failure = anyio.CapacityLimiter(1), anyio.CancelScope(), None
+    thread = anyio.CapacityLimiter(1)
+    body = anyio.CancelScope()
+    failure = None
     while (term := await read_term()) is None:
         pass
     async with anyio.create_task_group() as tasks:
@@ -193,20 +204,20 @@ async def holding(group: str, *, state_dir: Path | str | None = None) -> AsyncGe
 
 @contextlib.contextmanager
 def reachable(path: Path) -> Generator[str]:
-    """Lend an address for the socket at `path` that fits into sockaddr_un, by way of the open folder if need be.
+    """Yield an address for the socket at `path` that fits into sockaddr_un; a long path goes through /proc/self/fd.
 
-    :raises OSError: when the folder cannot be opened, or the path is too long for a system without /proc.
+    :raises OSError: when the directory cannot be opened, or the path is too long for a system without /proc.
     """
     if len(os.fsencode(path)) <= _PATH_LIMIT:
         yield str(path)
         return
     if not os.path.isdir("/proc/self/fd"):
         raise OSError(errno.ENAMETOOLONG, f"{path} is longer than {_PATH_LIMIT} bytes; name a shorter state directory")
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"/proc/self/fd/{folder}/{path.name}"
+        yield f"/proc/self/fd/{directory}/{path.name}"
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
 @cache
@@ -220,7 +231,7 @@ def _find_user() -> str:
     return user if person == user else f"{person} (as {user})"
 
 
-def _peer_of(connection: socket.socket) -> int:
+def _peer_pid(connection: socket.socket) -> int:
     """Return the process that listens at the other end; 0 where the system does not say (SO_PEERCRED, unix(7))."""
     option: int | None = getattr(socket, "SO_PEERCRED", None)
     if option is None:

@@ -27,9 +27,10 @@ class Permanent:
 
 
 class Awaited:
-    """Mixin: this machine lacks an address, a device, a mount or a key that may still appear.
+    """Mixin: this machine lacks an address, an interface, a mount or a key that may still appear.
 
-    The core looks for it once a second, however long it takes, and the message names it in the log and in the status.
+    The core retries once a second, without a time limit. The message appears in the log and in the status, and names
+    what is missing.
     """
 
 
@@ -54,12 +55,13 @@ class PluginError(Permanent, KubevipError):
     """A plugin cannot be loaded or broke the plugin interface; names its entry point and its distribution."""
 
     def __init__(self, plugin: str, distribution: str, message: str) -> None:
-        self.plugin, self.distribution = plugin, distribution
+        self.plugin = plugin
+        self.distribution = distribution
         super().__init__(f"plugin {plugin!r} of {distribution}: {message}")
 
 
 class NotPermittedError(Permanent, KubevipError):
-    """The machine refuses a capability, a namespace or a device. Exit status 77."""
+    """The machine refuses a capability, a namespace or an interface. Exit status 77."""
 
 
 class ControlError(KubevipError):
@@ -71,11 +73,11 @@ class NoDaemonError(KubevipError):
 
 
 class ElectionError(KubevipError):
-    """An election cannot go on; nothing was released."""
+    """An election cannot continue; nothing was released."""
 
 
 class AnnounceError(KubevipError):
-    """An address cannot be raised, kept or announced on this node."""
+    """An address cannot be assigned, kept or announced on this node."""
 
 
 class AddressInUse(AnnounceError):
@@ -91,7 +93,7 @@ class SourceError(KubevipError):
 
 
 class AgentError(KubevipError):
-    """An agent cannot go on."""
+    """An agent cannot continue."""
 
 
 def how_to_install(*extras: str) -> str:

@@ -150,7 +150,7 @@ def kubevip_commands() -> Iterable[Command]:
 
 @hookspec(firstresult=True)
 def kubevip_machine() -> Machine | None:
-    """Return this machine's devices and addresses as they are now; None on a system that the plugin cannot read.
+    """Return this machine's interfaces and addresses as they are now; None on a system that the plugin cannot read.
 
     It is called whenever the core needs them, also in threads. Only modules of the entry point group `kubevip.machine`
     are asked, whatever `--plugins` selects. kubevip-netfilter, which is always installed, answers on Linux.

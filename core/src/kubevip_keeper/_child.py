@@ -43,7 +43,8 @@ class Child:
         self.watchdog = Watchdog(self.started_at)
         self._log = log
         self._from_child: int | None = from_child
-        self._to_child, self._owed = to_child, owed
+        self._to_child = to_child
+        self._owed = owed
         self._lines = LineBuffer(protocol.LINE_LIMIT)
         for fd in (from_child, to_child, owed):
             os.set_blocking(fd, False)
@@ -82,10 +83,17 @@ class Child:
     def described(cls, state: dict[str, Any], log: Log) -> Child:
         """Return the child of the keeper before this one, which `describe` described."""
         child = cls.__new__(cls)
-        child.pid, child.incarnation, child.started_at = state["pid"], state["incarnation"], state["started_at"]
-        child.wills, child.is_ready, child.status = Wills.described(state["wills"]), state["is_ready"], None
-        child.stop_asked_at, child.renews_to, child._log = None, "", log
-        child.watchdog, child.status_line = Watchdog(time.monotonic()), ""
+        child.pid = state["pid"]
+        child.incarnation = state["incarnation"]
+        child.started_at = state["started_at"]
+        child.wills = Wills.described(state["wills"])
+        child.is_ready = state["is_ready"]
+        child.status = None
+        child.stop_asked_at = None
+        child.renews_to = ""
+        child._log = log
+        child.watchdog = Watchdog(time.monotonic())
+        child.status_line = ""
         child._from_child, child._to_child, child._owed, kept = state["pipes"]
         for fd in state["pipes"]:
             os.set_inheritable(fd, False)

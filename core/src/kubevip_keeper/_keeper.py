@@ -65,10 +65,14 @@ class Keeper:
         :param will_seconds: how long each will may take.
         :param before: the state that this process had as the previous version; its child goes on.
         """
-        self._command, self._environment = command, environment
-        self._state_dir, self._lock = state_dir, lock
-        self._log, self._notify = log, notify
-        self._stop_seconds, self._will_seconds = stop_seconds, will_seconds
+        self._command = command
+        self._environment = environment
+        self._state_dir = state_dir
+        self._lock = lock
+        self._log = log
+        self._notify = notify
+        self._stop_seconds = stop_seconds
+        self._will_seconds = will_seconds
         self._signals = Signals()
         self._stops = 0  # how often it was asked to stop
         self._child: Child | None = None if before is None else Child.described(before["child"], log)
@@ -148,7 +152,8 @@ class Keeper:
         """Become the keeper of the version that the child is by now, if it asks for that."""
         if not child.renews_to or child.status is not None or self._stops:
             return
-        program, child.renews_to = child.renews_to, ""
+        program = child.renews_to
+        child.renews_to = ""
         described = child.describe()
         descriptors = [self._lock.fd, *described["pipes"]]
         state = {"child": described, "lock": self._lock.fd, "descriptors": descriptors}

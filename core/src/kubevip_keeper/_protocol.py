@@ -43,7 +43,8 @@ PAYLOAD_LIMIT = 1 << 19  # bytes of one will, before base64
 
 #: How long a control process may give no sign of life: at work, and until it is ready, which can be minutes of
 #: computing on a small machine with thousands of addresses.
-HANG_SECONDS, START_HANG_SECONDS = 8, 120
+HANG_SECONDS = 8
+START_HANG_SECONDS = 120
 
 OWES = b"!"  # the byte in the third pipe
 
@@ -73,7 +74,9 @@ def read_will(fields: dict[str, object]) -> tuple[int, str, bytes | None]:
 
     :raises ValueError: naming the fault of the will.
     """
-    order, function, text = fields.get("order"), fields.get("function"), fields.get("payload")
+    order = fields.get("order")
+    function = fields.get("function")
+    text = fields.get("payload")
     if not isinstance(order, int) or isinstance(order, bool) or not isinstance(function, str):
         raise ValueError("a will without an order or a function")
     if text is not None and not isinstance(text, str):

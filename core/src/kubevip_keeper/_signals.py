@@ -46,7 +46,8 @@ class Signals:
 
     def pop_signals(self) -> list[int]:
         """Return the numbers of the signals that arrived, in order, SIGCHLD left out."""
-        arrived, self._arrived = self._arrived, []
+        arrived = self._arrived
+        self._arrived = []
         return [number for number in arrived if number != signal.SIGCHLD]
 
 

@@ -21,7 +21,9 @@ class Watchdog:
 
     def feed(self, allowed_seconds: float, now: float) -> None:
         """Note a sign of life, and how long the next one may take."""
-        self.allowed_seconds, self._silent_seconds, self.look_at = allowed_seconds, 0.0, now + TICK_SECONDS
+        self.allowed_seconds = allowed_seconds
+        self._silent_seconds = 0.0
+        self.look_at = now + TICK_SECONDS
 
     def has_expired(self, now: float) -> bool:
         """Count a second, if one is due; return whether the silence has just become too long."""

@@ -34,11 +34,14 @@ if TYPE_CHECKING:
 FIRST_NOTICE = 100
 
 #: The log's names for the two kinds.
-CLEAN_UP, NOTIFY = "cleaning up after the dead process", "telling others that the process is dead"
+CLEAN_UP = "cleaning up after the dead process"
+NOTIFY = "telling others that the process is dead"
 COUNT_LIMIT = 256
 TOTAL_LIMIT = 1 << 22  # bytes of all payloads
 _ALLOW = b"+"
-_ENOUGH, _DONE = b"\1", b"\0"  # no text of an error begins with them
+# no text of an error begins with them
+_ENOUGH = b"\1"
+_DONE = b"\0"
 _IS_GENERATOR = 0x20  # CO_GENERATOR; the module inspect is not worth its memory here
 
 
@@ -123,11 +126,14 @@ class _RunningWill:
 
     def __init__(self, order: int, function: str, payload: bytes, *, is_notice: bool = False) -> None:
         """Start the will's process; a notice waits for `allow` before it notifies the peers."""
-        self._function, self._order, self._began = function, order, time.monotonic()
+        self._function = function
+        self._order = order
+        self._began = time.monotonic()
         self._action = NOTIFY if is_notice else CLEAN_UP
         self._pid = 0
         self._problem: str | None = None
-        self._report, self._has_ended = b"", False
+        self._report = b""
+        self._has_ended = False
         fds = self._received, reported, allowed, self._allows = (*os.pipe(), *os.pipe())
         try:
             with blocked():
@@ -178,7 +184,8 @@ class _RunningWill:
 
     def _read_report(self, words: tuple[bytes, ...], seconds: float) -> bool:
         """Read the will's report until it begins with one of `words`, or ends, or the time is over."""
-        deadline, poll = time.monotonic() + seconds, select.poll()
+        deadline = time.monotonic() + seconds
+        poll = select.poll()
         poll.register(self._received, select.POLLIN)
         while not self._report.startswith(words):
             if not poll.poll(max(0, int((deadline - time.monotonic()) * 1000) + 1)):

@@ -214,7 +214,8 @@ def test_check_warns_once_when_a_file_has_no_election(tmp_path: Path, capsys: py
 def test_check_reads_several_files_and_standard_input(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    good, bad = str(EXAMPLES / "config.yaml"), tmp_path / "bad.yaml"
+    good = str(EXAMPLES / "config.yaml")
+    bad = tmp_path / "bad.yaml"
     bad.write_text("vip: x\n")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"vip: y\n")))
     assert main(["check", "-", good, "--config", str(bad)]) == 78

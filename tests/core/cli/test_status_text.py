@@ -373,7 +373,8 @@ def test_status_is_degraded_when_a_member_is_not_heard() -> None:
 def test_status_says_why_a_member_is_not_heard() -> None:
     status = healthy()
     members = status["elections"][0]["members"]
-    members[1]["problem"], members[2]["problem"] = "no answer", "wrong CA"
+    members[1]["problem"] = "no answer"
+    members[2]["problem"] = "wrong CA"
     members[2]["state"] = "unreachable"
     assert degraded(status) == [
         "election raft: member n2 at 192.168.0.71:10000 is heard and cannot be spoken to (no answer)",

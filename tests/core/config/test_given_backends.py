@@ -36,7 +36,8 @@ def read(text):
 @asynccontextmanager
 async def running(folder):
     """Yield the merger of a node, and the feed of its catalogue."""
-    feeds, status = Latest(None), StatusStore(node="n1", instance="test").published
+    feeds = Latest(None)
+    status = StatusStore(node="n1", instance="test").published
     sources = Sources(read(FILE), REGISTRY, status=status, report=lambda *_: None, backends_file=folder / "given.json")
 
     class Catalogue:

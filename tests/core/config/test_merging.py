@@ -31,7 +31,8 @@ class Slow:
     """Resolving that begins, and goes on only when the test lets it."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.began, self.may_go_on = threading.Event(), threading.Event()
+        self.began = threading.Event()
+        self.may_go_on = threading.Event()
         self._resolve = resolve_frame
         monkeypatch.setattr(resolution, "resolve_frame", self)
         monkeypatch.setattr(resolution, "PER_TURN", -1)  # every snapshot counts as large

@@ -25,11 +25,11 @@ from kubevip import (
     VirtualIP,
 )
 from kubevip._cli.main import main
-from kubevip._config.judgement import judge
 from kubevip._config.loading import load
 from kubevip._config.options import Options
 from kubevip._config.sources import Sources
-from kubevip._config.survey import ChangeJudge
+from kubevip._config.survey import ChangeValidator
+from kubevip._config.validation import validate
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.status_store import StatusStore
 from kubevip_source_file._source import FileSource
@@ -252,19 +252,20 @@ async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
 ) -> None:
     file = tmp_path / "config.yaml"
     file.write_text(GOOD)
-    options, registry = Options(config=file, node="n1"), PluginRegistry.load()
+    options = Options(config=file, node="n1")
+    registry = PluginRegistry.load()
     loaded = load(options, registry)
-    judged = judge((loaded.base,), loaded.file, registry)
-    assert judged.errors == ()
+    validation = validate((loaded.base,), loaded.file, registry)
+    assert validation.errors == ()
     store = StatusStore(node="n1", instance="default")
     sources = Sources(
         loaded.base,
         registry,
         status=store.published,
         report=store.report_configuration,
-        judge_text=ChangeJudge(options=options, registry=registry, node="n1"),
+        validate_text=ChangeValidator(options=options, registry=registry, node="n1"),
         loaded={"file": loaded.file},
-        resolved=judged.resolved,
+        resolved=validation.resolved,
     )
     running = sources.wanted.value
     async with create_task_group() as tg:
@@ -301,8 +302,8 @@ def test_judge_refuses_what_a_warning_explains() -> None:
     registry = PluginRegistry.load([])
 
     def errors(*problems: Problem, vips: tuple[VirtualIP, ...] = (vip,)) -> list[str]:
-        judged = judge((), Desired(instances=elections, vips=vips, problems=problems), registry)
-        return [problem.message for problem in judged.errors]
+        validation = validate((), Desired(instances=elections, vips=vips, problems=problems), registry)
+        return [problem.message for problem in validation.errors]
 
     assert errors(hint) == ["a placeholder"]
     assert errors(hint, vips=()) == []
@@ -317,5 +318,5 @@ def test_only_a_wrong_entry_hides_what_is_wrong_with_its_list(severity: Severity
     section = Section(provider="raft", data={"members": members, "insecure": True}, places=places)
     raft = Instance(kind=Kind.ELECTION, name="raft", section=section)
     of_entry = places.problem("it looks strange", "members", 1, "name", severity=severity)
-    judged = judge((), Desired(instances=(raft,), problems=(of_entry,)), PluginRegistry.load())
-    assert any("two cannot fail over" in problem.message for problem in judged.errors) == is_told
+    validation = validate((), Desired(instances=(raft,), problems=(of_entry,)), PluginRegistry.load())
+    assert any("two cannot fail over" in problem.message for problem in validation.errors) == is_told

@@ -85,12 +85,14 @@ class Chance:
         return Group(name=name, election=self._rng.choice(["", "raft", "raft", "k8s"]))
 
     def _vip(self, name: str) -> VirtualIP:
-        group, announcers = self._rng.choice("abe"), self._rng.choice([("arp",), ("address", "arp"), ("gone",)])
+        group = self._rng.choice("abe")
+        announcers = self._rng.choice([("arp",), ("address", "arp"), ("gone",)])
         return VirtualIP(name=name, address=address(self._rng.randint(0, 7)), group=group, announcers=announcers)
 
     def _balancer(self, name: str) -> LoadBalancer:
         bind_to = self._rng.choice([(), ("a",), ("b",), ("a", "b")])
-        proxy, port = self._rng.choice(["tcp", "tcp", "gone"]), self._rng.randint(80, 82)
+        proxy = self._rng.choice(["tcp", "tcp", "gone"])
+        port = self._rng.randint(80, 82)
         return LoadBalancer(name=name, protocol="tcp", proxy=proxy, port=port, bind_to=bind_to)
 
     def _part(self, name: str) -> tuple[str, Desired]:
@@ -139,10 +141,13 @@ def running(units: Units, resolved: Resolved) -> dict[Key, Any]:
 @pytest.mark.parametrize("seed", range(30))
 def test_parts_resolve_to_the_same_as_the_whole(seed: int) -> None:
     async def run() -> None:
-        chance, kept, units = Chance(seed), Resolution(REGISTRY), Units()
+        chance = Chance(seed)
+        kept = Resolution(REGISTRY)
+        units = Units()
         first = second = Desired()
         for _ in range(8):
-            first, second = chance.snapshot(first), chance.snapshot(second)
+            first = chance.snapshot(first)
+            second = chance.snapshot(second)
             found = await kept.update({"first": first, "second": second})
             as_a_whole = resolve([first, second], REGISTRY)
             assert whole(found) == whole(as_a_whole)
@@ -170,7 +175,8 @@ class Counting:
     """Counts the calls of a function."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.calls, self._function = 0, function
+        self.calls = 0
+        self._function = function
 
     def __call__(self, *args: Any) -> Any:
         self.calls += 1
@@ -182,9 +188,12 @@ pytestmark = pytest.mark.anyio
 
 @pytest.mark.parametrize("count", [10, 1000])
 async def test_change_costs_the_same_however_many_parts_there_are(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    kept, units, desired = Resolution(REGISTRY), Units(), many(count)
+    kept = Resolution(REGISTRY)
+    units = Units()
+    desired = many(count)
     running(units, await kept.update({"k8s": desired}))
-    of_parts, of_frames = Counting(resolve_part), Counting(resolve_frame)
+    of_parts = Counting(resolve_part)
+    of_frames = Counting(resolve_frame)
     monkeypatch.setattr(resolution, "resolve_part", of_parts)
     monkeypatch.setattr(resolution, "resolve_frame", of_frames)
     for number in (3, 7):
@@ -196,7 +205,8 @@ async def test_change_costs_the_same_however_many_parts_there_are(count: int, mo
 
 
 async def test_resolution_returns_the_same_object_when_nothing_changed() -> None:
-    kept, desired = Resolution(REGISTRY), many(3)
+    kept = Resolution(REGISTRY)
+    desired = many(3)
     before = await kept.update({"k8s": desired})
     assert await kept.update({"k8s": evolve(desired)}) is before
     desired = evolve(desired, parts=desired.parts.with_item("p1", part(1)).without("p2"))
@@ -218,7 +228,8 @@ async def test_first_part_by_name_wins_when_two_want_one_address() -> None:
 
 
 async def test_event_loop_goes_on_while_many_parts_are_resolved(monkeypatch: pytest.MonkeyPatch) -> None:
-    of_parts, in_a_turn = Counting(resolve_part), list[int]()
+    of_parts = Counting(resolve_part)
+    in_a_turn = list[int]()
     monkeypatch.setattr(resolution, "resolve_part", of_parts)
 
     async def look() -> None:
@@ -235,7 +246,8 @@ async def test_event_loop_goes_on_while_many_parts_are_resolved(monkeypatch: pyt
 
 
 async def test_resolution_starts_anew_when_it_was_cancelled() -> None:
-    kept, desired = Resolution(REGISTRY), many(100)
+    kept = Resolution(REGISTRY)
+    desired = many(100)
     async with create_task_group() as tg:
         tg.start_soon(kept.update, {"k8s": desired})
         await checkpoint()

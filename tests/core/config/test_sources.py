@@ -27,9 +27,9 @@ from kubevip import (
     Severity,
     VirtualIP,
 )
-from kubevip._config.judgement import problems_to_log
 from kubevip._config.resolve import resolve
 from kubevip._config.sources import Sources, fold
+from kubevip._config.validation import problems_to_log
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.status_store import StatusStore
@@ -268,7 +268,8 @@ async def test_sources_log_a_change_only_when_a_person_made_it(caplog: pytest.Lo
         first, _ = await rig.start(tg)
         first.publish(wanted(1))
         await sleep(1)
-        before, seen = len(caplog.messages), rig.sources.wanted.value
+        before = len(caplog.messages)
+        seen = rig.sources.wanted.value
         for port in range(2, 10):
             first.publish(wanted(port))
             await sleep(1)
@@ -307,7 +308,8 @@ async def test_source_publishes_all_when_it_restarts_after_a_refusal() -> None:
 
 
 def test_fold_counts_items_that_one_setting_leaves_out() -> None:
-    setting, elsewhere = Place(file="source k8s", path=("group",)), Place(file="config.yaml", line=3)
+    setting = Place(file="source k8s", path=("group",))
+    elsewhere = Place(file="config.yaml", line=3)
     no_group = Problem(place=setting, message="group 'apps' is left out: no election is configured")
     reason = "it needs group 'apps'"
     left_out = [
@@ -400,7 +402,8 @@ async def test_reload_reports_the_refusal_of_any_source(rig: Rig) -> None:
 
 async def test_reload_does_not_wait_for_a_source_that_is_a_file_no_more(tmp_path) -> None:
     section = Section(provider="file", data={"path": str(tmp_path / "more.yaml")})
-    store, feeds = StatusStore(node="n1", instance="test"), Rig()
+    store = StatusStore(node="n1", instance="test")
+    feeds = Rig()
     sources = Sources(
         Desired(instances=(source("first"),)),
         PluginRegistry.load(["file"]),

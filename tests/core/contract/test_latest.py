@@ -23,7 +23,8 @@ async def test_new_reader_gets_the_value_of_now() -> None:
 
 
 async def test_reader_misses_values_that_were_replaced() -> None:
-    cell, seen = Latest(0), list[int]()
+    cell = Latest(0)
+    seen = list[int]()
 
     async def read() -> None:
         last: int | None = None
@@ -42,7 +43,8 @@ async def test_reader_misses_values_that_were_replaced() -> None:
 
 
 async def test_equal_value_that_is_another_object_is_a_change() -> None:
-    first, second = (1, "x"), tuple([1, "x"])
+    first = (1, "x")
+    second = tuple([1, "x"])
     cell = Latest(first)
     async with create_task_group() as tg:
         tg.start_soon(_set_later, cell, second)
@@ -65,7 +67,8 @@ async def test_same_object_wakes_no_reader_that_has_seen_it() -> None:
 
 
 async def test_accepted_value_is_current_when_the_reader_goes_on() -> None:
-    cell, held = Latest(0), list[bool]()
+    cell = Latest(0)
+    held = list[bool]()
 
     async def read() -> None:
         for _ in range(20):
@@ -93,7 +96,8 @@ async def test_waiting_is_always_a_checkpoint() -> None:
 
 
 async def test_value_wakes_all_readers() -> None:
-    cell, woken = Latest(0), list[int]()
+    cell = Latest(0)
+    woken = list[int]()
 
     async def read(number: int) -> None:
         await cell.wait_until(lambda value: value == 1)
@@ -108,7 +112,8 @@ async def test_value_wakes_all_readers() -> None:
 
 
 async def test_value_wakes_only_readers_that_wait_for_it() -> None:
-    cell, asked = Latest(0), list[int]()
+    cell = Latest(0)
+    asked = list[int]()
 
     def test(value: int) -> bool:
         asked.append(value)
@@ -124,7 +129,8 @@ async def test_value_wakes_only_readers_that_wait_for_it() -> None:
 
 
 def test_follower_gets_each_value_until_it_stops() -> None:
-    cell, seen = Latest(0), []
+    cell = Latest(0)
+    seen = []
     stop = cell.follow(seen.append)
     cell.set(1)
     cell.set(2)

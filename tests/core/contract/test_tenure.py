@@ -108,7 +108,8 @@ async def test_tenure_tells_followers_of_renewals_and_its_end() -> None:
 
 
 async def test_waiting_goes_on_when_the_owner_of_the_timer_leaves() -> None:
-    lease, over = Lease(current_time() + 1.0), list[float]()
+    lease = Lease(current_time() + 1.0)
+    over = list[float]()
 
     async def wait() -> None:
         await lease.wait_until_over()

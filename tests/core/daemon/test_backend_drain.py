@@ -10,7 +10,7 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Backend, DrainedBackends, Latest
-from kubevip._contract.drained import MOST_BACKENDS
+from kubevip._contract.drained import MAX_BACKENDS
 from kubevip._daemon.backend_drain import BackendDrain
 from kubevip.errors import ControlError
 
@@ -33,7 +33,8 @@ async def running(state_dir):
 
 
 def test_nodes_agree_whatever_the_order_of_their_texts() -> None:
-    one, texts = DrainedBackends(), []
+    one = DrainedBackends()
+    texts = []
     for names, is_drained in ((["a:1", "b:1"], True), (["a:1"], False), (["c:1"], True), (["b:1", "b:1"], True)):
         one.change(names, is_drained=is_drained)
         texts.append(one.text.value)
@@ -53,13 +54,14 @@ def test_merge_ignores_text_without_counts(text) -> None:
 
 def test_enabled_backends_are_forgotten_first() -> None:
     drained = DrainedBackends()
-    drained.merge(json.dumps({f"a{it}:1": 2 for it in range(MOST_BACKENDS)} | {"z:1": 1}))
-    assert (drained.names, len(json.loads(drained.text.value))) == ({"z:1"}, MOST_BACKENDS)
+    drained.merge(json.dumps({f"a{it}:1": 2 for it in range(MAX_BACKENDS)} | {"z:1": 1}))
+    assert (drained.names, len(json.loads(drained.text.value))) == ({"z:1"}, MAX_BACKENDS)
 
 
 @pytest.mark.anyio
 async def test_nodes_that_overwrite_each_other_in_a_store_agree() -> None:
-    stored, nodes = Latest(""), [DrainedBackends(), DrainedBackends()]
+    stored = Latest("")
+    nodes = [DrainedBackends(), DrainedBackends()]
 
     async def write(text):
         await sleep(0.001)

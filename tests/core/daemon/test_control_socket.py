@@ -148,7 +148,9 @@ async def test_client_gets_an_answer_larger_than_the_buffer(tmp_path: Path) -> N
 async def test_server_lets_clients_above_the_limit_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control_socket, "CONNECTION_LIMIT", 16)  # each client needs one of anyio's 40 threads
     count = control_socket.CONNECTION_LIMIT + 5
-    meeting, busy, most = anyio.Event(), 0, 0
+    meeting = anyio.Event()
+    busy = 0
+    most = 0
 
     async def meet(request: Request) -> object:
         nonlocal busy, most
@@ -186,7 +188,8 @@ def test_client_beyond_all_queues_is_told_to_try_again(tmp_path: Path) -> None:
 async def test_client_waits_while_the_daemon_has_no_descriptors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    accept, left = socket.socket.accept, [2]
+    accept = socket.socket.accept
+    left = [2]
 
     def exhausted(listening: socket.socket) -> tuple[socket.socket, object]:
         if left[0]:
@@ -369,7 +372,9 @@ def test_parser_refuses_lines_that_exhaust_it(line: bytes) -> None:
 @given(st.lists(st.binary(max_size=12).filter(lambda line: b"\n" not in line), max_size=8), st.data())
 def test_buffer_yields_the_same_lines_however_cut(lines: list[bytes], data: st.DataObject) -> None:
     stream = b"".join(line + b"\n" for line in lines)
-    buffer, received, at = LineBuffer(12), list[bytes](), 0
+    buffer = LineBuffer(12)
+    received = list[bytes]()
+    at = 0
     while at < len(stream):
         size = data.draw(st.integers(1, len(stream) - at))
         received += buffer.feed(stream[at : at + size])

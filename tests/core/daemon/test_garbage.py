@@ -55,7 +55,8 @@ def test_collector_finds_young_garbage() -> None:
 
 
 def test_collector_sees_young_objects_that_replace_old_ones() -> None:
-    garbage, kept = GarbageCollection(), [[] for _ in range(30_000)]
+    garbage = GarbageCollection()
+    kept = [[] for _ in range(30_000)]
     garbage.collect_all()
     node = weakref.ref(Node())
     for place in range(len(kept)):
@@ -116,7 +117,8 @@ def test_resident_memory_is_that_of_this_process() -> None:
 
 @pytest.mark.computing
 def test_collector_takes_more_addresses_for_no_leak() -> None:
-    memory, items = Memory(), []
+    memory = Memory()
+    items = []
     garbage = GarbageCollection(memory, items.__len__)
     old = [Node()]
     node = weakref.ref(old[0])
@@ -131,7 +133,8 @@ def test_collector_takes_more_addresses_for_no_leak() -> None:
 @pytest.mark.parametrize("look", [GarbageCollection.collect_overdue, GarbageCollection.settle])
 def test_collector_spoils_no_tuple_that_a_thread_is_building(look) -> None:
     """A profile function stands in for a switch of threads: it runs whenever a built-in call has returned."""
-    garbage, references = GarbageCollection(Memory()), []
+    garbage = GarbageCollection(Memory())
+    references = []
     garbage.collect_all()
     growing = [[]]  # like such a tuple, which can grow only while nothing else refers to it
     sys.setprofile(lambda *_: references.append(sys.getrefcount(growing[0])))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from kubevip._daemon.kept_descriptors import MOST_KEPT, KeptDescriptors
+from kubevip._daemon.kept_descriptors import SCM_MAX_FD, KeptDescriptors
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -62,7 +62,8 @@ def test_descriptor_outlives_the_process_in_the_keeper(process: Process) -> None
 
 
 def test_descriptor_is_released_when_it_is_let_go(process: Process) -> None:
-    one, other = Thing(), Thing()
+    one = Thing()
+    other = Thing()
     let_go = process.kept.keep(one.fd)
     process.kept.keep(other.fd)
     let_go()
@@ -74,7 +75,7 @@ def test_descriptor_is_released_when_it_is_let_go(process: Process) -> None:
 
 def test_descriptor_beyond_the_limit_is_released_as_ever(process: Process) -> None:
     thing = Thing()
-    for _ in range(MOST_KEPT):
+    for _ in range(SCM_MAX_FD):
         process.kept.keep(thing.fd)
     more = Thing()
     process.kept.keep(more.fd)

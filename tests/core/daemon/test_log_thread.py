@@ -86,7 +86,7 @@ def test_many_records_are_written_at_once(pipe: Pipe) -> None:
 
 
 def test_writer_never_waits_and_tells_what_was_lost(pipe: Pipe) -> None:
-    thread = LogThread(pipe.writable, most_waiting=10)
+    thread = LogThread(pipe.writable, max_waiting=10)
     pipe.fill()
     thread.handle(record("first", level=logging.WARNING))
     while not thread._is_writing:  # from now on it waits for the reader

@@ -35,7 +35,8 @@ def restored(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(sys, "stderr", sys.stderr)
     for name in ("_srcfile", "logProcesses", "logMultiprocessing"):
         monkeypatch.setattr(logging, name, getattr(logging, name))
-    root, own = logging.getLogger(), logging.getLogger("kubevip")
+    root = logging.getLogger()
+    own = logging.getLogger("kubevip")
     before = (root.handlers[:], root.level, own.level)
     yield
     logging.captureWarnings(False)

@@ -229,7 +229,7 @@ async with anyio.create_task_group() as tg:
     starting, started = anyio.CancelScope(), anyio.Event()
     async def start():
         with starting:
-            await large_start.ease_large_start(real_time, started)
+            await large_start.relax_during_large_start(real_time, started)
     tg.start_soon(start)
     await anyio.sleep(0.01)
     async with real_time.held(1):

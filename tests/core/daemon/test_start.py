@@ -8,7 +8,7 @@ import pytest
 from attrs import frozen
 
 from kubevip import Instance, Kind, Provider, Section
-from kubevip._config.loading import load, stand_ins
+from kubevip._config.loading import load, sources_from_environment
 from kubevip._config.options import Options
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
@@ -53,8 +53,8 @@ def options(tmp_path: Path) -> Options:
 
 
 def test_source_stands_in_when_the_usual_file_is_missing(registry: PluginRegistry, options: Options) -> None:
-    assert stand_ins(options, registry, {"GREETING": "hello"}) == (GREETING,)
-    assert stand_ins(options, registry, {}) == ()
+    assert sources_from_environment(options, registry, {"GREETING": "hello"}) == (GREETING,)
+    assert sources_from_environment(options, registry, {}) == ()
 
 
 def test_load_returns_the_source_that_stands_in(
@@ -68,11 +68,11 @@ def test_load_returns_the_source_that_stands_in(
 def test_file_outranks_the_environment_when_it_is_there(registry: PluginRegistry, options: Options) -> None:
     assert options.config is not None
     options.config.write_text("")
-    assert stand_ins(options, registry, {"GREETING": "hello"}) == ()
+    assert sources_from_environment(options, registry, {"GREETING": "hello"}) == ()
 
 
 @pytest.mark.parametrize("change", [{"is_config_named": True}, {"plugins": None}, {"config": None}])
 def test_source_stands_in_only_when_its_plugin_was_named(
     registry: PluginRegistry, options: Options, change: dict[str, Any]
 ) -> None:
-    assert stand_ins(options._replace(**change), registry, {"GREETING": "hello"}) == ()
+    assert sources_from_environment(options._replace(**change), registry, {"GREETING": "hello"}) == ()

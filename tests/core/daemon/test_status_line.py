@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from kubevip._daemon.status_line import MOST_CHARACTERS, summarize
+from kubevip._daemon.status_line import MAX_CHARACTERS, summarize
 from kubevip.status import HealthRow, ListenerRow, Status, VipRow, row_to_json
 
 HERE = VipRow(name="api", address="192.0.2.75", is_held=True, holder="n1", health=HealthRow("good"))
@@ -40,7 +40,7 @@ def test_line_says_what_is_held_and_the_worst_problem(fields, line) -> None:
 
 def test_line_is_one_short_line_whatever_a_problem_says() -> None:
     line = line_of(problems=("x\nMAINPID=1\x1b" * 1000,))
-    assert (len(line), line.isprintable()) == (MOST_CHARACTERS, True)
+    assert (len(line), line.isprintable()) == (MAX_CHARACTERS, True)
 
 
 @pytest.mark.process

@@ -114,7 +114,8 @@ class RelievedElection(ManualElection):
 
     def __init__(self, record: Callable[[str], None], seconds: float) -> None:
         super().__init__(record)
-        self._note, self._seconds = record, seconds
+        self._note = record
+        self._seconds = seconds
 
     async def relieve(self) -> None:
         await sleep(self._seconds)

@@ -128,7 +128,8 @@ async def test_late_renewal_does_not_revive_a_tenure(
         await rig.start(tg)
         rig.election.lead("api", 0.5, term=1)
         await sleep(0.4)
-        over, late = rig.campaign.tenure.value, current_time() + 0.2
+        over = rig.campaign.tenure.value
+        late = current_time() + 0.2
         assert over is not None
         with monkeypatch.context() as stalled:  # nothing ran for 0.2 s, the timer neither
             for module in ("kubevip._contract.tenure", "kubevip._runtime.leadership.campaign"):
@@ -244,7 +245,8 @@ async def test_work_restarts_within_a_tenure() -> None:
 
 
 async def test_work_that_returns_while_leading_is_an_error() -> None:
-    campaign, election = Campaign("api"), ManualElection()
+    campaign = Campaign("api")
+    election = ManualElection()
 
     async def returns(tenure: Tenure) -> None:
         await checkpoint()
@@ -325,7 +327,8 @@ async def test_work_is_down_before_the_release_in_any_schedule(steps: list[tuple
 
 
 async def test_tenure_has_the_terms_of_the_election() -> None:
-    campaign, election = Campaign("api"), ManualElection()
+    campaign = Campaign("api")
+    election = ManualElection()
     async with create_task_group() as tg:
         tg.start_soon(stand, campaign, election)
         await sleep(0.1)

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kubevip import Health, Latest, Level
-from kubevip._runtime.leadership.delays import LONGEST_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS
+from kubevip._runtime.leadership.delays import MAX_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS
 from kubevip._runtime.leadership.fitness import Fitness
 
 pytestmark = pytest.mark.anyio
@@ -188,16 +188,16 @@ async def test_node_is_partly_fit_when_one_of_two_addresses_fails() -> None:
 
 async def test_group_moves_for_a_foreseen_failure_not_a_failed_try() -> None:
     async with of_two() as fitness:
-        fitness.refuse("vip api", "in use", is_foreseen=False)
+        fitness.refuse("vip api", "in use", is_known_in_advance=False)
         assert fitness.value.value == 50
-        fitness.refuse("vip api", "no such device", is_foreseen=True)
+        fitness.refuse("vip api", "no such device", is_known_in_advance=True)
         assert fitness.value.value == PARTLY_FIT
 
 
 async def test_node_is_unfit_while_it_can_hold_no_address() -> None:
     async with of_two() as fitness:
-        fitness.refuse("vip api", "in use", is_foreseen=False)
-        fitness.refuse("vip web", "no such device", is_foreseen=True)
+        fitness.refuse("vip api", "in use", is_known_in_advance=False)
+        fitness.refuse("vip web", "no such device", is_known_in_advance=True)
         assert fitness.value.value == 0
         fitness.report("vip web", GOOD)
         await sleep(RISE_SECONDS + 0.1)
@@ -208,7 +208,7 @@ async def test_node_is_fit_for_an_address_not_tried_yet() -> None:
     async with running() as fitness:
         fitness.expect("vip api")
         fitness.expect("vip web")
-        fitness.refuse("vip api", "no such device", is_foreseen=True)
+        fitness.refuse("vip api", "no such device", is_known_in_advance=True)
         assert fitness.value.value == PARTLY_FIT
         fitness.forget("vip web")
         assert fitness.value.value == 0
@@ -218,7 +218,7 @@ async def test_node_is_fit_for_an_address_not_tried_yet() -> None:
 
 async def test_node_that_fails_counts_more_than_its_address() -> None:
     async with of_two() as fitness:
-        fitness.refuse("vip api", "no such device", is_foreseen=True)
+        fitness.refuse("vip api", "no such device", is_known_in_advance=True)
         fitness.report("drain", FAILED)
         assert (fitness.value.value, fitness.reason) == (0, "drain: failed")
         fitness.forget("drain")
@@ -235,23 +235,23 @@ async def test_failing_address_is_trusted_ever_more_slowly() -> None:
     waited: list[float] = []
     async with of_two() as fitness:
         for _ in range(6):
-            fitness.refuse("vip api", "in use", is_foreseen=False)
+            fitness.refuse("vip api", "in use", is_known_in_advance=False)
             await sleep(1)
             fitness.report("vip api", Health())  # it could be tried again
-            fitness.refuse("vip api", "in use", is_foreseen=False)  # which is the same failure still
+            fitness.refuse("vip api", "in use", is_known_in_advance=False)  # which is the same failure still
             fitness.report("vip api", Health())
             waited.append(round(await seconds_until_fit(fitness)))
     assert waited == [3, 12, 48, 192, 600, 600]
-    assert LONGEST_RISE_SECONDS == 600
+    assert MAX_RISE_SECONDS == 600
 
 
 async def test_address_that_is_up_counts_at_once() -> None:
     async with of_two() as fitness:
         for _ in range(4):
-            fitness.refuse("vip api", "in use", is_foreseen=False)
+            fitness.refuse("vip api", "in use", is_known_in_advance=False)
             fitness.report("vip api", Health())
             await seconds_until_fit(fitness)
-        fitness.refuse("vip api", "in use", is_foreseen=False)
+        fitness.refuse("vip api", "in use", is_known_in_advance=False)
         fitness.report("vip api", Health())
         await sleep(10)
         assert fitness.value.value == 50
@@ -264,7 +264,7 @@ async def test_address_that_is_up_counts_at_once() -> None:
 async def test_address_that_was_up_for_a_while_is_forgiven(up_seconds: float, waits: float) -> None:
     async with of_two() as fitness:
         for _ in range(2):
-            fitness.refuse("vip api", "in use", is_foreseen=False)
+            fitness.refuse("vip api", "in use", is_known_in_advance=False)
             fitness.report("vip api", Health())
             await seconds_until_fit(fitness)
         fitness.raised("vip api")
@@ -305,7 +305,7 @@ async def test_address_that_moves_no_group_counts_as_degraded() -> None:
     fitness = Fitness()
     fitness.expect("vip api")
     fitness.expect("vip guest", moves_group=False)
-    fitness.refuse("vip guest", "no device cali1", is_foreseen=True)
+    fitness.refuse("vip guest", "no device cali1", is_known_in_advance=True)
     assert fitness.value.value == Level.DEGRADED
     fitness.report("vip guest", FAILED)
     assert fitness.value.value == Level.DEGRADED
@@ -335,10 +335,11 @@ async def test_each_further_lost_port_makes_a_node_less_fit() -> None:
 
 
 async def test_address_that_is_down_loses_all_its_ports() -> None:
-    down, other = with_ports(0, 3), with_ports(2, 3)
+    down = with_ports(0, 3)
+    other = with_ports(2, 3)
     for fitness in (down, other):
         fitness.expect("vip api")
-    down.refuse("vip web", "no such device", is_foreseen=True)
+    down.refuse("vip web", "no such device", is_known_in_advance=True)
     assert 1 < down.value.value < other.value.value
 
 
@@ -351,7 +352,8 @@ async def test_lost_router_counts_only_against_a_single_holder(has_many_holders:
 
 
 async def test_source_lowers_the_fitness_without_a_problem() -> None:
-    fitness, seen = with_ports(0, 1), []
+    fitness = with_ports(0, 1)
+    seen = []
     for choice in ({"is_second": True}, {"is_last": True}, {"is_drained": True, "is_second": True}, {}):
         fitness.set_choice(**choice)
         seen.append((fitness.value.value, fitness.is_drained.value, fitness.is_second_choice.value, fitness.reason))
@@ -360,7 +362,8 @@ async def test_source_lowers_the_fitness_without_a_problem() -> None:
 
 async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
     tenure: Any = Latest(object())
-    fitness, seen = with_ports(1, 2, tenure), []
+    fitness = with_ports(1, 2, tenure)
+    seen = []
     async with create_task_group() as tg:
         tg.start_soon(fitness.run)
         for health, seconds in ((LOST, 4.9), (LOST, 0.2), (Health(), 0.01), (LOST, 1)):
@@ -375,11 +378,11 @@ async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
 async def test_standby_offers_nothing_after_one_bad_answer() -> None:
     tenure: Any = Latest(None)
     fitness = Fitness(tenure)
-    fitness.report_check("health check", None, is_doubted=True)
+    fitness.report_check("health check", None, last_probe_failed=True)
     assert (fitness.value.value, fitness.offered.value) == (100, 0)
     tenure.set(object())
     assert fitness.offered.value == 100
-    fitness.report_check("health check", "refused", is_doubted=True)
+    fitness.report_check("health check", "refused", last_probe_failed=True)
     assert (fitness.offered.value, fitness.without_checks.value, fitness.passes_checks.value) == (0, 100, False)
 
 

@@ -26,7 +26,8 @@ class SlowToClose(FakeStandbyProxy):
     @asynccontextmanager
     async def stand_by(self, listener, report):
         async with super().stand_by(listener, report) as standby:
-            listen, close = standby.listen, standby.close
+            listen = standby.listen
+            close = standby.close
             self.is_back = Event()
 
             def listen_anew(tenure) -> None:
@@ -38,7 +39,8 @@ class SlowToClose(FakeStandbyProxy):
                     await self.is_back.wait()
                 await close()
 
-            standby.listen, standby.close = listen_anew, close_slowly
+            standby.listen = listen_anew
+            standby.close = close_slowly
             standby.stop_waiting = lambda: self.is_back.set()
             yield standby
 

@@ -78,7 +78,8 @@ class Rig:
         self.health: list[Health] = []
 
     def task(self, balancer: LoadBalancer = SHOP, **more: Any) -> ListenerTask:
-        address, tenure = more.pop("address", None), more.pop("tenure", None)
+        address = more.pop("address", None)
+        tenure = more.pop("tenure", None)
         task = ListenerTask(balancer, address, self.slot, self.context, report=self.health.append, **more)
         if tenure is not None:
             task.listen(tenure)
@@ -123,7 +124,8 @@ async def test_status_shows_where_a_listener_listens(rig: Rig, address: Any, on:
 
 
 async def test_proxy_gets_what_the_load_balancer_says(rig: Rig) -> None:
-    tenure, options = make_tenure(), object()
+    tenure = make_tenure()
+    options = object()
     balancer = evolve(SHOP, options={"tcp": options, "other": object()}, drain_seconds=7.0)
     async with create_task_group() as tg:
         tg.start_soon(rig.task(balancer, address=IPv4Address("192.0.2.1"), tenure=tenure).run)

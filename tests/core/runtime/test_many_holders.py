@@ -53,10 +53,12 @@ def running(tmp_path, election, announcer, **marks):
 
 
 async def test_announcer_follows_the_rank_within_one_tenure(tmp_path):
-    election, announcer = ManualElection(), RankRecorder()
+    election = ManualElection()
+    announcer = RankRecorder()
     async with running(tmp_path, election, announcer) as app:
         await wait_all_tasks_blocked()
-        report, leading = election.candidacies["api"].report, Leading(term=1, valid_until=current_time() + 600, rank=7)
+        report = election.candidacies["api"].report
+        leading = Leading(term=1, valid_until=current_time() + 600, rank=7)
         report(leading)
         status = await app.wait_until(lambda status: all(it.is_held for it in status.vips) and bool(status.vips))
         report(leading)

@@ -16,7 +16,7 @@ from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.delays import RISE_SECONDS
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.leadership.group import GroupState, GroupTask
-from kubevip._runtime.leadership.node_check import HERE, NodeCheckTask, Tally
+from kubevip._runtime.leadership.node_check import THIS_NODE, NodeCheckTask, RiseFallCounter
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Check, Election
@@ -24,7 +24,8 @@ from kubevip.testing import ManualElection
 
 pytestmark = pytest.mark.anyio
 
-GOOD, BAD = CheckResult(is_good=True), CheckResult(is_good=False, reason="/readyz: 500")
+GOOD = CheckResult(is_good=True)
+BAD = CheckResult(is_good=False, reason="/readyz: 500")
 
 
 @pytest.fixture
@@ -113,12 +114,13 @@ def rig() -> Rig:
     ],
 )
 def test_check_turns_after_three_bad_or_two_good_answers(answers: str, verdicts: str) -> None:
-    tally, held = Tally(rise=2, fall=3), ""
+    counter = RiseFallCounter(rise=2, fall=3)
+    held = ""
     for answer in answers:
-        before = tally.verdict
-        changed = tally.count(answer == "+")
-        assert changed == (before != tally.verdict)
-        held += "+" if tally.verdict else "-"
+        before = counter.verdict
+        changed = counter.count(answer == "+")
+        assert changed == (before != counter.verdict)
+        held += "+" if counter.verdict else "-"
     assert held == verdicts
 
 
@@ -126,7 +128,7 @@ async def test_check_asks_the_node_every_two_seconds(rig: Rig) -> None:
     async with rig.running():
         await sleep(10)
     assert [round(at - rig.check.asked[0], 1) for at in rig.check.asked] == [0, 2, 4, 6, 8, 10]
-    assert rig.check.targets == {HERE}
+    assert rig.check.targets == {THIS_NODE}
     assert rig.fit == 100
 
 
@@ -189,7 +191,8 @@ async def test_check_that_is_not_wanted_is_left_out(rig: Rig) -> None:
 
 async def test_renewal_never_waits_for_an_answer(rig: Rig) -> None:
     """The leader lives, but its service does not."""
-    election, elections = ManualElection(), Slot[Election]()
+    election = ManualElection()
+    elections = Slot[Election]()
     elections.put(election)
     group_state = GroupState("api")
     rig.fitness = group_state.fitness
@@ -226,7 +229,8 @@ async def test_stale_result_is_replaced_before_the_interval(rig: Rig) -> None:
 
 
 async def test_node_is_unfit_while_any_of_its_checks_fails(rig: Rig) -> None:
-    second, slot = FakeCheck(), Slot[Check]()
+    second = FakeCheck()
+    slot = Slot[Check]()
     second.answer = bad
     slot.put(second)
     async with rig.running(), create_task_group() as tg:

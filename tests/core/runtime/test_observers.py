@@ -30,7 +30,9 @@ class Ear:
 
 
 async def test_observer_that_fails_does_not_stop_the_others(caplog: pytest.LogCaptureFixture) -> None:
-    observers, bad, good = Observers(), Ear(OSError("disk full")), Ear()
+    observers = Observers()
+    bad = Ear(OSError("disk full"))
+    good = Ear()
     async with create_task_group() as tg:
         tg.start_soon(observers.follow, "bad", bad)
         await sleep(0.1)
@@ -51,7 +53,8 @@ async def test_observer_that_fails_does_not_stop_the_others(caplog: pytest.LogCa
 
 
 async def test_closed_observer_hears_nothing() -> None:
-    observers, ear = Observers(), Ear()
+    observers = Observers()
+    ear = Ear()
     async with create_task_group() as tg:
         tg.start_soon(observers.follow, "ear", ear)
         await sleep(0.1)
@@ -61,7 +64,8 @@ async def test_closed_observer_hears_nothing() -> None:
 
 
 async def test_observer_may_leave_while_others_are_told() -> None:
-    observers, last = Observers(), Ear()
+    observers = Observers()
+    last = Ear()
 
     async with create_task_group() as tg, create_task_group() as inner:
 

@@ -94,14 +94,16 @@ def test_plan_keeps_a_candidacy_when_its_check_changes() -> None:
     def checked(check: NodeCheck | None) -> Resolved:
         return evolve(RESOLVED, groups=(Group(name="api", election="raft", health_check=check), RESOLVED.groups[1]))
 
-    slow, fast = NodeCheck(check="api"), NodeCheck(check="api", interval_seconds=1)
+    slow = NodeCheck(check="api")
+    fast = NodeCheck(check="api", interval_seconds=1)
     assert change(checked(slow)) == Plan(start=(("check", "api", "1"),))
     assert plan(dict(units(checked(fast))), dict(units(checked(slow)))) == Plan(restart=(("check", "api", "1"),))
     assert plan(dict(units(RESOLVED)), dict(units(checked(slow)))) == Plan(stop=(("check", "api", "1"),))
 
 
 def test_units_know_the_virtual_ips_of_each_group() -> None:
-    known, moved = Units(), evolve(WEB, group="api")
+    known = Units()
+    moved = evolve(WEB, group="api")
     list(known.apply_resolved(RESOLVED))
     assert [*known.vips_of("api"), *known.vips_of("web")] == [VIP, WEB]
     list(known.apply_resolved(Resolved(groups=RESOLVED.groups, vips=(moved,))))

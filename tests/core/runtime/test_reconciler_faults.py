@@ -328,7 +328,8 @@ async def test_reconciler_stops_all_in_order_when_a_unit_raises(rig: Rig, monkey
 async def test_drained_backend_gets_the_weight_zero_in_place(rig: Rig) -> None:
     backends = (Backend(address="192.0.2.8", port=80, weight=3), Backend(address="192.0.2.9", port=80))
     balancers = (evolve(BOUND, backends=backends), evolve(SHOP, backends=backends))
-    drained, reconciler = rig.reconciler._host.drained_backends, rig.reconciler
+    drained = rig.reconciler._host.drained_backends
+    reconciler = rig.reconciler
 
     def weights() -> list[int]:
         bound = reconciler._bound["api"].value[0].balancer.backends
@@ -362,7 +363,8 @@ async def test_service_is_reopened_unless_it_takes_the_change(rig: Rig, is_taken
 
 
 async def test_standby_is_unfit_while_its_link_is_down(rig: Rig) -> None:
-    announcer, down = Watching(rig.record), Health(level=Level.FAILED, reason="link eth1 has no carrier")
+    announcer = Watching(rig.record)
+    down = Health(level=Level.FAILED, reason="link eth1 has no carrier")
     rig.providers[Kind.ANNOUNCER, "address"] = rig._provider("address", announcer)
     async with rig.running(rig.resolved(API)):
         for _ in range(3):  # it is foreseen, so the delay does not grow

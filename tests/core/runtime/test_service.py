@@ -68,7 +68,7 @@ async def test_status_shows_a_service_whose_own_status_fails(tmp_path: Path, cap
         with caplog.at_level(logging.ERROR, "kubevip.service"):
             assert task.status() == {"problem": "LookupError: no such member"}
         tg.cancel_scope.cancel()
-    assert "election fake cannot say how it does" in caplog.text
+    assert "election fake cannot report its status" in caplog.text
 
 
 async def test_service_stopped_before_it_opened_frees_waiters(tmp_path: Path) -> None:

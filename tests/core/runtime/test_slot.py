@@ -40,7 +40,9 @@ class User:
 
 
 async def test_slot_empties_when_every_user_has_let_go() -> None:
-    slot, user, slow = Slot[str](), User(), User(unwind_seconds=2.0)
+    slot = Slot[str]()
+    user = User()
+    slow = User(unwind_seconds=2.0)
     async with create_task_group() as tg:
         tg.start_soon(slot.while_filled, user.use)
         tg.start_soon(slot.while_filled, slow.use)
@@ -54,7 +56,8 @@ async def test_slot_empties_when_every_user_has_let_go() -> None:
 
 
 async def test_slot_waits_for_users_also_when_cancelled() -> None:
-    slot, user = Slot[str](), User()
+    slot = Slot[str]()
+    user = User()
     async with create_task_group() as tg:
         tg.start_soon(slot.while_filled, user.use)
         slot.put("one")
@@ -66,7 +69,8 @@ async def test_slot_waits_for_users_also_when_cancelled() -> None:
 
 
 async def test_successor_is_used_after_the_predecessor_is_let_go() -> None:
-    slot, user = Slot[str](), User()
+    slot = Slot[str]()
+    user = User()
     async with create_task_group() as tg:
         tg.start_soon(slot.while_filled, user.use)
         slot.put("one")
@@ -78,7 +82,8 @@ async def test_successor_is_used_after_the_predecessor_is_let_go() -> None:
 
 
 async def test_content_that_fails_the_test_is_not_used() -> None:
-    slot, user = Slot[str](), User()
+    slot = Slot[str]()
+    user = User()
     async with create_task_group() as tg:
         tg.start_soon(slot.while_filled, user.use, lambda thing: thing != "spoilt")
         slot.put("spoilt")
@@ -91,7 +96,8 @@ async def test_content_that_fails_the_test_is_not_used() -> None:
 
 
 async def test_content_that_goes_before_its_user_ran_is_let_go() -> None:
-    slot, user = Slot[str](), User()
+    slot = Slot[str]()
+    user = User()
     async with create_task_group() as tg:
         tg.start_soon(slot.while_filled, user.use)
         await sleep(1)
@@ -147,7 +153,9 @@ async def test_work_that_returns_too_early_is_an_error() -> None:
 
 
 async def test_slot_tells_only_some_users_in_each_turn() -> None:
-    slot, using = Slot[str](queue := WorkQueue()), Latest(0)
+    queue = WorkQueue()
+    slot = Slot[str](queue)
+    using = Latest(0)
 
     async def use(thing: str) -> None:
         using.set(using.value + 1)
@@ -183,7 +191,9 @@ async def test_slot_tells_only_some_users_in_each_turn() -> None:
 
 
 async def test_slot_waits_for_users_that_were_not_told_yet() -> None:
-    slot, user = Slot[str](queue := WorkQueue()), User()
+    queue = WorkQueue()
+    slot = Slot[str](queue)
+    user = User()
     async with create_task_group() as tg:
         tg.start_soon(queue.run)
         for _ in range(3 * PER_TURN):
@@ -197,7 +207,9 @@ async def test_slot_waits_for_users_that_were_not_told_yet() -> None:
 
 
 async def test_replaced_content_is_used_by_nobody_later() -> None:
-    slot, used = Slot[str](queue := WorkQueue()), list[str]()
+    queue = WorkQueue()
+    slot = Slot[str](queue)
+    used = list[str]()
 
     async def use(thing: str) -> None:
         assert thing == slot.content.value

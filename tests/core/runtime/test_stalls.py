@@ -105,7 +105,8 @@ async def test_node_is_fit_again_when_the_address_comes_up(tmp_path) -> None:
 
 
 async def test_node_that_stalls_again_waits_longer_for_a_try(tmp_path) -> None:
-    rig, waited = rig_with(tmp_path, arp=FakeAnnouncer(ignore, enter_seconds=math.inf)), []
+    rig = rig_with(tmp_path, arp=FakeAnnouncer(ignore, enter_seconds=math.inf))
+    waited = []
     async with rig.running(rig.resolved(BOTH)):
         for _ in range(3):
             rig.election.lead("api", 1000)
@@ -121,7 +122,8 @@ async def test_node_that_stalls_again_waits_longer_for_a_try(tmp_path) -> None:
 async def test_slow_announcer_gets_the_time_that_it_declares(tmp_path) -> None:
     slow = FakeAnnouncer(ignore, enter_seconds=20)
     slow.max_start_seconds = 30
-    rig, seen = rig_with(tmp_path, arp=slow), set()
+    rig = rig_with(tmp_path, arp=slow)
+    seen = set()
     async with rig.running(rig.resolved(BOTH)):
         rig.election.lead("api", 1000)
         for _ in range(40):
@@ -137,7 +139,8 @@ async def test_addresses_that_come_up_in_turn_have_not_stalled(tmp_path) -> None
             await sleep(int(vip.name) / 2)
             yield
 
-    rig, seen = rig_with(tmp_path, arp=InTurn(ignore)), set()
+    rig = rig_with(tmp_path, arp=InTurn(ignore))
+    seen = set()
     async with rig.running(rig.resolved(*(evolve(BOTH, name=str(it), address=API.address + it) for it in range(40)))):
         rig.election.lead("api", 1000)
         for _ in range(30):
@@ -173,7 +176,8 @@ async def test_holder_is_unfit_when_its_last_tenure_never_ends(tmp_path) -> None
 
 
 async def test_failed_proxy_is_no_stall_because_all_may_share_it(tmp_path) -> None:
-    rig, seen = rig_with(tmp_path), set()
+    rig = rig_with(tmp_path)
+    seen = set()
     rig.opening["tcp"] = ProxyError("no workers")
     async with rig.running(rig.resolved(BOTH, balancers=(BOUND,))):
         rig.election.lead("api", 1000)

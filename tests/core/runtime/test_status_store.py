@@ -26,7 +26,8 @@ def make_board() -> StatusStore:
 
 
 async def test_store_publishes_changes_that_come_together_once() -> None:
-    store, published = make_board(), list[tuple[float, Snapshot]]()
+    store = make_board()
+    published = list[tuple[float, Snapshot]]()
 
     async def watch() -> None:
         seen: Snapshot | None = None
@@ -48,7 +49,9 @@ async def test_store_publishes_changes_that_come_together_once() -> None:
 
 
 async def test_store_publishes_the_last_change_of_a_burst() -> None:
-    store, times, digests = make_board(), list[float](), list[str]()
+    store = make_board()
+    times = list[float]()
+    digests = list[str]()
 
     async def watch() -> None:
         seen: Snapshot | None = None
@@ -84,7 +87,8 @@ async def test_snapshot_names_the_leader_as_holder_elsewhere() -> None:
 
 
 async def test_snapshot_tells_what_differs_from_an_earlier_one() -> None:
-    store, address = make_board(), IPv4Address("192.0.2.1")
+    store = make_board()
+    address = IPv4Address("192.0.2.1")
     for number in range(100):
         store.vips[f"v{number}"] = VipStatus(name=f"v{number}", address=address, group="all")
     before = store.snapshot()

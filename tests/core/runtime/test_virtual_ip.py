@@ -16,13 +16,13 @@ from attrs import evolve
 
 from kubevip import Health, Latest, Leading, Level, LoadBalancer, Placement, Tenure, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import LISTEN_SECONDS, BoundListener
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
-from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Proxy
 from kubevip.errors import AnnounceError, Permanent, ProxyError
@@ -62,11 +62,12 @@ class Rig:
         self.proxies.put(self.proxy)
         self.store = StatusStore(node="n1", instance="test")
         self.context = Context(store=self.store, observers=Observers(), rng=Random(1))
-        self.campaign, self.fitness = Campaign("api", Takeovers(self.context.queue)), Fitness()
+        self.campaign = Campaign("api", AddressMover(self.context.queue))
+        self.fitness = Fitness()
 
     @asynccontextmanager
     async def tasks(self) -> AsyncGenerator[TaskGroup]:
-        async with self.campaign.takeovers.running(), create_task_group() as tg:
+        async with self.campaign.mover.running(), create_task_group() as tg:
             yield tg
 
     def bound(self, balancer: LoadBalancer = PORT) -> BoundListener:

@@ -107,7 +107,8 @@ async def test_instance_learns_which_configuration_runs(tmp_path: Path) -> None:
         yield FakeAnnouncer(Recorder())
 
     bgp: Provider[NoConfig, Any] = Provider(name="bgp", summary="A fake", config=NoConfig, open=open_it)
-    first, second = evolve(DESIRED, digest="5f0c1a9e"), evolve(DESIRED, digest="9b77e310")
+    first = evolve(DESIRED, digest="5f0c1a9e")
+    second = evolve(DESIRED, digest="9b77e310")
     async with running_app(first, state_dir=tmp_path, announcers=[bgp]) as app:
         await app.wait_until(lambda status: any(vip.is_held for vip in status.vips))
         assert [host.config_digest() for host in hosts] == ["5f0c1a9e"]
@@ -158,7 +159,8 @@ async def test_observers_hear_what_can_be_counted(tmp_path: Path) -> None:
     class Ear:
         notify = staticmethod(heard.append)
 
-    election, announcer = ManualElection(), FakeAnnouncer(Recorder())
+    election = ManualElection()
+    announcer = FakeAnnouncer(Recorder())
     desired = Desired(
         instances=(Instance(kind=Kind.OBSERVER, name="ear", section=Section(provider="ear")),),
         groups=(Group(name="api", election="manual"),),

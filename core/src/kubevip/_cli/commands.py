@@ -41,7 +41,8 @@ def plugins(parsed: argparse.Namespace, options: Options) -> int:
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.status._words import aligned
 
-    registry, rows = PluginRegistry.load(options.plugins), list[tuple[str, str, str, str]]()
+    registry = PluginRegistry.load(options.plugins)
+    rows = list[tuple[str, str, str, str]]()
     for plugin in registry.plugins:
         origin = f"{plugin.origin.distribution} {plugin.origin.version}".rstrip()
         rows += [(kind.value, provider.name, origin, provider.summary) for kind, provider in plugin.providers]
@@ -63,23 +64,23 @@ def status(parsed: argparse.Namespace, options: Options) -> int:
 
 def move(parsed: argparse.Namespace, options: Options) -> int:
     """Move a group to another node."""
-    return _ask(options, "move", group=parsed.group, to=parsed.to)
+    return _send_request(options, "move", group=parsed.group, to=parsed.to)
 
 
 def drain(parsed: argparse.Namespace, options: Options) -> int:
     """Move this node's addresses to other nodes, or let it take part again."""
-    return _ask(options, "drain", undo=parsed.undo)
+    return _send_request(options, "drain", undo=parsed.undo)
 
 
 def backend(parsed: argparse.Namespace, options: Options) -> int:
     """Drain a backend, or enable it again."""
-    return _ask(options, "backend", name=parsed.name, drain=parsed.action == "drain")
+    return _send_request(options, "backend", name=parsed.name, drain=parsed.action == "drain")
 
 
 def reload(parsed: argparse.Namespace, options: Options) -> int:
     """Ask the daemon to read its configuration again, and perhaps to become the installed version."""
     if not parsed.upgrade:
-        return _ask(options, "reload", wait=True)
+        return _send_request(options, "reload", wait=True)
     from kubevip._cli.upgrade import upgrade
     from kubevip.control import Client
 
@@ -91,9 +92,11 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     """Let each provider remove the leftovers of an instance that no longer runs."""
     from kubevip._contract.desired import Kind
     from kubevip._plugins.registry import PluginRegistry
+    from kubevip.control import Client
     from kubevip_keeper._state.lock import Lock, LockHeldError
 
-    registry, lock = PluginRegistry.load(options.plugins), None
+    registry = PluginRegistry.load(options.plugins)
+    lock = None
     try:
         lock = Lock(str(options.state_dir / "lock"))
     except LockHeldError as error:
@@ -113,6 +116,8 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
         print(f"removed {thing}")
     if not removed:
         print(f"instance {options.instance} left nothing behind")
+    elif lock is not None:
+        Client(options.state_dir).record_offline_command("kubevip cleanup")
     return 0
 
 
@@ -136,7 +141,7 @@ def of_plugin(command: Command) -> CarryOut:
     return carry_out
 
 
-def _ask(options: Options, verb: str, **args: object) -> int:
+def _send_request(options: Options, verb: str, **args: object) -> int:
     from kubevip.control import Client
 
     print(Client(options.state_dir).request(verb, args))

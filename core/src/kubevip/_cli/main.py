@@ -1,9 +1,9 @@
 """The command line of `kubevip`: the subcommands, their options and their exit statuses.
 
-Exit statuses: 0 good; 1 it ran and the result is bad; 2 usage; 69 no daemon answers; 77 the machine does not permit it;
-78 the configuration or a plugin is refused. Each command imports its modules when it is called, so that the
-parser and `kubevip version` cost nothing. Plugins are looked at only for a command or an option that is none of the
-core's own, and for help.
+Exit statuses: 0 success; 1 the command ran and the result is bad; 2 usage error; 69 no daemon answers; 77 permission
+denied; 78 the configuration or a plugin is invalid. Each command imports its modules when it is called, so that the
+parser and `kubevip version` start quickly. Plugins are loaded only for help, and for a command or an option that the
+core does not know.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
 #: As shells report a process that SIGINT ended.
 INTERRUPTED = 130
 
-_OBJECTS_OF_A_START = 100_000
+_GC_THRESHOLD = 100_000
 
 
 def run_as_process(arguments: Sequence[str]) -> int:
     """Carry out the command line of a process that ends afterwards; return the exit status.
 
-    Nearly all objects that imports make live to the end. Looking for garbage among them would take a fifth of a
-    command's time.
+    Garbage collection is postponed, because it would take a fifth of a command's time, and nearly all objects that
+    imports create live until the process ends.
     """
-    gc.set_threshold(_OBJECTS_OF_A_START)
+    gc.set_threshold(_GC_THRESHOLD)
     status = main(arguments)
     gc.freeze()
     return status
@@ -69,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.whole.print_help(sys.stderr)
         return USAGE
     try:
-        status = _carry_out(parsed)
+        status = _run_command(parsed)
         sys.stdout.flush()
     except BrokenPipeError:  # the reader has seen enough
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -97,7 +97,7 @@ def _translate_aliases(arguments: list[str]) -> list[str]:
 
 
 def _why_unknown(command: str, known: Collection[str]) -> str:
-    """Say that there is no such command, and name the nearest one, or the way to install it."""
+    """Return the error for an unknown command, with the most similar command or a hint on how to install it."""
     from kubevip._plugins.registry import extra_with, installable
     from kubevip._plugins.spelling import did_you_mean
     from kubevip.errors import how_to_install
@@ -115,7 +115,7 @@ def _refuse_arguments(parser: argparse.ArgumentParser, unknown: Sequence[str]) -
     parser.error(f"unrecognized arguments: {' '.join(unknown)}{meant}")
 
 
-def _carry_out(parsed: argparse.Namespace) -> int:
+def _run_command(parsed: argparse.Namespace) -> int:
     try:
         options = options_from(vars(parsed), os.environ)
     except ValueError as error:
@@ -167,12 +167,12 @@ class _Parser:
     def add(self, name: str, summary: str, carry_out: CarryOut) -> argparse.ArgumentParser:
         """Add a subcommand; return its parser."""
         # Abbreviations are off: the keeper reads the same command line, and knows whole names only.
-        made = self._commands.add_parser(
+        subparser = self._commands.add_parser(
             name, help=summary, description=f"{summary[:1].upper()}{summary[1:]}.", allow_abbrev=False
         )
-        made.set_defaults(carry_out=carry_out)
-        self._parsers[name] = made
-        return made
+        subparser.set_defaults(carry_out=carry_out)
+        self._parsers[name] = subparser
+        return subparser
 
 
 def _make_parser() -> _Parser:
@@ -185,15 +185,15 @@ def _make_parser() -> _Parser:
         "--config", metavar="FILE", help="configuration file; default: KUBEVIP_CONFIG, else /etc/kubevip/config.yaml"
     )
     add_configuration_arguments(run)
-    _add_place(run)
+    _add_instance_arguments(run)
     run.add_argument("--log-level", metavar="LEVEL", help=", ".join(LOG_LEVELS))
     run.add_argument("--log-format", metavar="FORMAT", help=" or ".join(LOG_FORMATS))
     run.add_argument("--trace-plugins", action="store_true", help="log what each plugin registers")
-    run.add_argument("--rehearse", action="store_true", help=argparse.SUPPRESS)  # for the version before this one
+    run.add_argument("--rehearse", action="store_true", help=argparse.SUPPRESS)  # for the previous version this one
 
     plugins = make("plugins", "list what the installed plugins provide", commands.plugins)
-    plugins.add_argument("--check", action="store_true", help="exit with 78 if one of them is broken")
-    plugins.add_argument("--plugins", metavar="NAMES", help="only these, separated by commas")
+    plugins.add_argument("--check", action="store_true", help="exit with 78 if a plugin is broken")
+    plugins.add_argument("--plugins", metavar="NAMES", help="list only these plugins, separated by commas")
 
     status = make("status", "show who holds each address, and what is wrong", commands.status)
     status.add_argument("--json", action="store_true", help="as one JSON object")
@@ -217,13 +217,13 @@ def _make_parser() -> _Parser:
     reload.add_argument(
         "--upgrade",
         action="store_true",
-        help="also let the version that is installed now take over, without a gap, if it is another one",
+        help="also upgrade to the installed version without downtime, if it differs from the running one",
     )
 
     cleanup = make("cleanup", "remove the addresses and firewall tables that a dead daemon left", commands.cleanup)
-    cleanup.add_argument("--plugins", metavar="NAMES", help="ask only these, separated by commas")
+    cleanup.add_argument("--plugins", metavar="NAMES", help="clean up only for these plugins, separated by commas")
     for command in (status, move, drain, backend, reload, cleanup):
-        _add_place(command)
+        _add_instance_arguments(command)
 
     make("version", "print the version", commands.version)
     return parser
@@ -233,10 +233,12 @@ def add_configuration_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the options that decide how a configuration is read: --plugins, --node and --insecure."""
     parser.add_argument("--plugins", metavar="NAMES", help="load only these plugins, separated by commas")
     parser.add_argument("--node", metavar="NAME", help="which of the configured nodes this machine is")
-    parser.add_argument("--insecure", action="store_true", help="speak with other nodes without keys, unencrypted")
+    parser.add_argument(
+        "--insecure", action="store_true", help="connect to other nodes without certificates or encryption"
+    )
 
 
-def _add_place(parser: argparse.ArgumentParser) -> None:
+def _add_instance_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--instance", metavar="NAME", help="which daemon of this machine; default: default")
     parser.add_argument("--state-dir", metavar="DIR", help="default: /var/lib/kubevip, or /var/lib/kubevip-INSTANCE")
 
@@ -267,12 +269,13 @@ def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
     from kubevip._plugins.plugin import installed
     from kubevip._plugins.registry import PluginRegistry, extra_with
 
-    origins, known = installed(), extra_with("command", wanted)
+    origins = installed()
+    known = extra_with("command", wanted)
     registry = PluginRegistry.load(origins=[it for it in origins if it.name == known] or origins)
     for command in registry.commands().values():
         if command.name in parser.names:
             sys.stderr.write(f"kubevip: a plugin's command {command.name!r} is left out: kubevip has one of its own\n")
             continue
-        made = parser.add(command.name, command.summary, commands.of_plugin(command))
-        _add_place(made)
-        command.configure(made)
+        subparser = parser.add(command.name, command.summary, commands.of_plugin(command))
+        _add_instance_arguments(subparser)
+        command.configure(subparser)

@@ -23,16 +23,16 @@ if TYPE_CHECKING:
 
     from kubevip.status import ListenerRow, Status
 
-    _Answer = Status | Mapping[str, object]
+    _StatusOrJson = Status | Mapping[str, object]
 
 WATCH_SECONDS = 1.0
 CLEAR = "\x1b[H\x1b[2J\x1b[3J"  # to the top, then all of the screen and what was scrolled away (xterm)
 _TIMEOUT_SECONDS = 5.0
 
-#: A row names so many backends that are down, and so many that are drained. `--json` has all of them.
+#: A row names this many backends that are down, and this many that are drained. `--json` has all of them.
 MAX_BACKENDS = 3
 
-#: Problems that stand above the tables, and problems that a table shows.
+#: The kinds of problems that are printed above the tables, and the kinds that a table already shows.
 _ABOVE = (ProblemKind.CONFIG_REFUSED, ProblemKind.NO_MAJORITY, ProblemKind.ELECTION_WAITS)
 _OF_MEMBERS = (ProblemKind.MEMBER_SILENT, ProblemKind.MEMBER_UNREACHABLE, ProblemKind.MEMBER_DIFFERS)
 _IN_TABLES = (*_OF_MEMBERS, ProblemKind.BACKEND_DOWN)
@@ -73,7 +73,7 @@ def watch(show_once: Callable[[], object]) -> int:
         time.sleep(WATCH_SECONDS)  # noqa: TID251 -- there is no event loop here
 
 
-def render(status: _Answer, *, check: bool = False) -> str:
+def render(status: _StatusOrJson, *, check: bool = False) -> str:
     """Return the whole text, without a line feed at its end.
 
     :param check: add a line of its own for each problem that only a table shows.
@@ -92,12 +92,12 @@ def render(status: _Answer, *, check: bool = False) -> str:
     return "\n".join(map(printable, lines))
 
 
-def degraded(status: _Answer) -> list[str]:
-    """Return one line for each problem; empty when all is well. A source that is still reading is no problem."""
+def degraded(status: _StatusOrJson) -> list[str]:
+    """Return one line for each problem; empty when nothing is wrong. A source that is still reading is no problem."""
     return [it.message for it in problems_of(status) if it.kind != ProblemKind.SOURCE_UNREAD]
 
 
-def unready(status: _Answer) -> list[str]:
+def unready(status: _StatusOrJson) -> list[str]:
     """Return one line for each reason why the node does not take part."""
     return [it.message for it in problems_of(status) if it.is_unready]
 
@@ -145,7 +145,9 @@ def _vips(status: Status) -> Iterator[list[str]]:
     yield ["VIP", "ADDRESS", "GROUP", "HOLDER", "SINCE", "WHY", "LAST OUTAGE (detect+elect+add+announce)"]
     shared = {it.name for it in status.groups if it.has_many_holders}
     for it in status.vips:
-        holder = (f"{it.holder} (of many)" if it.holder else "not this node") if it.group in shared else it.holder
+        holder = it.holder
+        if it.group in shared:
+            holder = f"{it.holder} (of many)" if it.holder else "not this node"
         outage = it.last_outage if it.holder and it.last_outage else OutageRow()  # without a holder it is not over
         how = "+".join(f"{part:.0f}" for part in outage.parts) or outage.how
         lasted = millis(outage.milliseconds) + (f" ({how})" if how else "")
@@ -172,8 +174,10 @@ def _agents(status: Status) -> Iterator[list[str]]:
     """Show the agents, each with the words and numbers of its own status."""
     yield ["AGENT", "STATE", "DETAIL"]
     for it in status.agents:
-        said = [f"{key} {value}" for key, value in it.detail.items() if key != "problem" and _is_word_or_number(value)]
-        yield _cells(it.name, it.state, ", ".join(said))
+        details = [
+            f"{key} {value}" for key, value in it.detail.items() if key != "problem" and _is_word_or_number(value)
+        ]
+        yield _cells(it.name, it.state, ", ".join(details))
 
 
 def _is_word_or_number(value: object) -> bool:

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from kubevip.control import Client
 
 #: How long the new version may take until it holds the old version's addresses, and the pause between two requests.
-TAKEOVER_SECONDS, POLL_SECONDS = 85.0, 0.1
+HANDOVER_SECONDS = 85.0
+POLL_SECONDS = 0.1
 
 _STOPPED = "the daemon was stopped during the upgrade"
 
@@ -31,20 +32,20 @@ def upgrade(client: Client) -> str:
     try:
         before = _describe_process(client)
     except ControlError as error:
-        if "unknown request" not in str(error):
+        if "unknown request" not in str(error):  # an old daemon sends no error code, only this text
             raise
         client.request("reload")
-        raise ControlError("the version that runs is too old for an upgrade without a gap: restart it") from None
+        raise ControlError("the version that runs is too old for an upgrade without downtime: restart it") from None
     try:
-        said = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
+        message = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
     except HungUpError:  # the daemon hangs up when it becomes the new version
-        said = _wait_for_successor(client, before)  # the new version reads the file by itself
+        message = _wait_for_successor(client, before)  # the new version reads the file by itself
     except ControlError as error:
         client.request("reload")
         raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
     else:
         client.request("reload", {"wait": True})
-    return str(said)
+    return str(message)
 
 
 def _describe_process(client: Client) -> Mapping[str, Any]:
@@ -53,22 +54,26 @@ def _describe_process(client: Client) -> Mapping[str, Any]:
 
 def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
     """Wait until the new version holds the addresses of the old one; return a line for the user."""
-    until, why = time.monotonic() + TAKEOVER_SECONDS, ""
+    until = time.monotonic() + HANDOVER_SECONDS
+    why = ""
+    was_socket_missing = False
     while time.monotonic() < until:
         time.sleep(POLL_SECONDS)  # noqa: TID251 -- there is no event loop here
         try:
             now = _describe_process(client)
         except (NoDaemonError, HungUpError) as error:  # the new version is starting
-            if not client.path.exists() and why == _STOPPED:  # twice: a start replaces the file, too
+            if not client.path.exists() and was_socket_missing:  # twice: a start replaces the file, too
                 raise ControlError(_STOPPED) from None
-            why = str(error) if client.path.exists() else _STOPPED
+            was_socket_missing = not client.path.exists()
+            why = _STOPPED if was_socket_missing else str(error)
             continue
         if now["incarnation"] != before["incarnation"]:
             raise ControlError(
-                f"the installed version failed while it took over, and kubevip {now['version']} was started anew; "
+                f"the installed version failed while it took over, and kubevip {now['version']} was restarted; "
                 "the daemon's log says why"
             )
         if now["is_in_charge"]:
             return f"kubevip {now['version']} has taken over from {before['version']}"
+        was_socket_missing = False
         why = "it is still starting"
-    raise ControlError(f"the installed version has not taken over within {TAKEOVER_SECONDS:g} s: {why}; see its log")
+    raise ControlError(f"the installed version has not taken over within {HANDOVER_SECONDS:g} s: {why}; see its log")

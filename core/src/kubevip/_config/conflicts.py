@@ -30,7 +30,7 @@ NamedT = TypeVar("NamedT", bound=_Named)
 
 
 def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
-    """Return the items of all snapshots, and a problem for each item that an earlier snapshot has already.
+    """Return the items of all snapshots, and a problem for each item whose name an earlier snapshot already uses.
 
     The result takes its cluster, node name and digest from the first snapshot that has one, and lists the items of all
     parts beside the others.
@@ -91,7 +91,7 @@ class Listeners:
             self._taken.setdefault((socket.transport, socket.port), {}).setdefault(socket.address, owner)
 
     def add(self, balancer: LoadBalancer, *, passes_on: bool = False) -> str | None:
-        """Add the sockets of `balancer` unless one is taken; then return the reason. See `Provider.passes_on`."""
+        """Add the sockets of `balancer`, or return the reason why that is impossible. See `Provider.passes_on`."""
         addresses: list[IPAddress | None] = [self._vips[name].socket_address for name in balancer.bind_to]
         addresses = addresses or [balancer.own_address]
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
@@ -99,13 +99,13 @@ class Listeners:
         for address in addresses:
             if address is None or address.is_unspecified:
                 others = ((at, it) for at, it in taken.items() if it not in self._passing_on)
-                in_the_way = [it for at, it in others if not at or not address or at.version == address.version]
+                owners = [it for at, it in others if not at or not address or at.version == address.version]
             else:
                 places = (address,) if passes_on else (address, type(address)(0), None)
-                in_the_way = [taken.get(at, "") for at in places]
-            clashing = next(filter(None, in_the_way), None)
+                owners = [taken.get(at, "") for at in places]
+            clashing = next(filter(None, owners), None)
             if clashing is not None:
-                return f"{clashing} listens on {_show(address, balancer.port)} already"
+                return f"{clashing} listens on {_format_socket(address, balancer.port)} already"
         own = {str(it) for it in addresses if it and not it.is_unspecified} or self._members
         for backend in balancer.backends:
             if backend.port == balancer.port and backend.address in own:
@@ -122,7 +122,7 @@ def transport_of(protocol: str) -> str:
     return "udp" if protocol == "udp" else "tcp"
 
 
-def _show(address: IPAddress | None, port: int) -> str:
+def _format_socket(address: IPAddress | None, port: int) -> str:
     if address is None:
         return f"port {port}"
     return f"[{address}]:{port}" if address.version == 6 else f"{address}:{port}"

@@ -1,4 +1,4 @@
-"""Adds the backends that sources give to the load balancers that ask for them, and remembers them for a restart."""
+"""Adds backends from sources to the load balancers that name those sources, and saves the backends for a restart."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class GivenBackends:
-    """The last answer of each source, as {source: {load balancer: [backend]}}; also in the file `path`, if any."""
+    """The latest backends of each source, as {source: {load balancer: [backend]}}; saved in `path` if given."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -51,8 +51,9 @@ class GivenBackends:
         }
 
     async def save(self) -> None:
-        """Write the answers to the file if they have changed, so that an upgrade or a restart begins with them."""
-        before, self._saved = self._saved, {source: given for source, given in self._last.items() if given}
+        """Write the backends to the file if they have changed, so that they survive an upgrade or a restart."""
+        before = self._saved
+        self._saved = {source: given for source, given in self._last.items() if given}
         if self._path is not None and self._saved != before:
             try:
                 await to_thread.run_sync(_write, self._path, self._saved, abandon_on_cancel=True)

@@ -45,7 +45,7 @@ class Instances:
     @property
     def found(self) -> Sequence[ResolvedInstance]:
         """The valid instances among all that were looked up."""
-        return [looked.found for looked in self._known.values() if looked.found is not None]
+        return [lookup.found for lookup in self._known.values() if lookup.found is not None]
 
     def position(self, key: InstanceKey) -> int:
         """Return the position of an instance in the order of the look-ups."""
@@ -57,23 +57,24 @@ class Instances:
         If such an instance has a fault, each place that names it gets a problem of its own.
         """
         key = kind, name
-        looked = self._known.get(key)
-        if looked is None:
+        lookup = self._known.get(key)
+        if lookup is None:
             self._positions[key] = len(self._positions)
             if (instance := self.configured.get(key)) is not None:
-                looked = self._open(instance)
+                lookup = self._open(instance)
             else:
                 section = Section(provider=name, places=Places(root=places.at(*path)))
-                looked = self._open(Instance(kind=kind, name=name, section=section))
-            self._known[key] = looked
-        if looked.problems and key not in self.configured:
+                lookup = self._open(Instance(kind=kind, name=name, section=section))
+            self._known[key] = lookup
+        if lookup.problems and key not in self.configured:
             place = places.at(*path)
-            return evolve(looked, problems=tuple(evolve(problem, place=place) for problem in looked.problems))
-        return looked
+            return evolve(lookup, problems=tuple(evolve(problem, place=place) for problem in lookup.problems))
+        return lookup
 
     def _open(self, instance: Instance) -> Lookup:
         """Find the provider of an instance and structure its section."""
-        kind, section = instance.kind, instance.section
+        kind = instance.kind
+        section = instance.section
         provider = self.registry.provider(kind, section.provider)
         if provider is None:
             why = self._why_missing(kind, section.provider, is_type=section.places.root.path[-1:] == ("type",))
@@ -98,7 +99,7 @@ class Instances:
         return Lookup(found=found)
 
     def _why_missing(self, kind: Kind, name: str, *, is_type: bool) -> str:
-        """Say why there is no provider `name`, and which name was probably meant; `is_type`: of a load balancer."""
+        """Return why there is no provider `name`, and which name was probably meant; `is_type`: of a load balancer."""
         if why := self.registry.why_not_loaded(kind, name):
             return why
         configured = (its_name for its_kind, its_name in self.configured if its_kind is kind and its_name != name)

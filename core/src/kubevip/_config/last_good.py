@@ -1,7 +1,7 @@
-"""Keeps a copy of the last configuration file that worked, so that a typo and a restart do not end a node.
+"""Keeps a copy of the last configuration file that worked, so that a node can restart despite a typo in the file.
 
 A node that starts with the copy still follows the file: its source refuses the file again, in the log and in the
-status, and accepts the file when it is mended.
+status, and accepts the file when it is fixed.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import base_of, load, node_name
-from kubevip._config.survey import ChangeJudge
+from kubevip._config.survey import ChangeValidator
+from kubevip._config.validation import errors_of, validate
 from kubevip._plugins.machine import read_machine
 from kubevip.errors import ConfigError
 from kubevip_keeper._state.files import save_file
@@ -36,7 +36,8 @@ class LastGood:
     """
 
     def __init__(self, options: Options, registry: PluginRegistry) -> None:
-        self._options, self._registry = options, registry
+        self._options = options
+        self._registry = registry
         digest = hashlib.sha256(os.fsencode(os.path.abspath(options.config or ""))).hexdigest()[:8]
         self.path = options.state_dir / f"last-good-{digest}.yaml"
 
@@ -66,7 +67,7 @@ class LastGood:
         except (OSError, ConfigError):
             return None
         kept = evolve(kept, base=base_of(self._options.config))
-        return None if judge((kept.base,), kept.file, self._registry).errors else kept
+        return None if validate((kept.base,), kept.file, self._registry).errors else kept
 
     def save(self, text: bytes) -> None:
         """Replace the copy in one step, readable for this user alone: a file may contain secrets.
@@ -83,6 +84,6 @@ class LastGood:
         for file in (loaded.file, kept.file):  # a typo may be in this node's own entry
             with suppress(ConfigError):
                 node = node_name(self._options, node_name=file.node_name, members=file.members, machine=machine)
-                judge_change = ChangeJudge(options=self._options, registry=self._registry, node=node)
-                return bool(errors_of(judge_change((loaded.base,), loaded.file, kept.file)))
-        return bool(judge((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet
+                validate_change = ChangeValidator(options=self._options, registry=self._registry, node=node)
+                return bool(errors_of(validate_change((loaded.base,), loaded.file, kept.file)))
+        return bool(validate((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
@@ -17,12 +17,13 @@ from kubevip.abc import SupportsLoad
 from kubevip.errors import ConfigError, UnknownNodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Coroutine, Mapping, Sequence
     from pathlib import Path
 
     from kubevip._config.options import Options
     from kubevip._contract.desired import Member
     from kubevip._contract.machine import Machine
+    from kubevip.abc import AnyProvider
 
 #: The provider that `--config` implies, as the entry point "file" of the base distribution promises.
 FILE_SOURCE = "file"
@@ -38,7 +39,7 @@ ENVIRONMENT = "environment"
 class Loaded:
     """The snapshots of the command line (`base`) and of the configuration file, with the problems of the file.
 
-    `origin` is the path of the file, or `ENVIRONMENT` if the environment stands in for the file.
+    `origin` is the path of the file, or `ENVIRONMENT` if the configuration comes from environment variables.
     """
 
     base: Desired
@@ -63,11 +64,13 @@ def load_plugins(options: Options) -> PluginRegistry:
     return PluginRegistry.load(options.plugins, also=implied, trace=options.trace_plugins)
 
 
-def stand_ins(options: Options, registry: PluginRegistry, environment: Mapping[str, str]) -> tuple[Instance, ...]:
-    """Return the sources that stand in for a configuration file, as the environment says; empty where there is one.
+def sources_from_environment(
+    options: Options, registry: PluginRegistry, environment: Mapping[str, str]
+) -> tuple[Instance, ...]:
+    """Return the sources that environment variables configure; empty if there is a configuration file.
 
-    Only the plugins that `--plugins` names are asked: otherwise a variable that is set for another program would be a
-    configuration. KUBEVIP_PLUGINS has their names, also if an option named them.
+    Only the plugins that `--plugins` names are asked, because a variable meant for another program could otherwise
+    configure kubevip. They get the plugin names in KUBEVIP_PLUGINS, even if the names came from the option.
     """
     if options.is_config_named or options.plugins is None or options.config is None or not _is_missing(options.config):
         return ()
@@ -92,23 +95,11 @@ def _is_missing(path: Path) -> bool:
 
 
 def load(options: Options, registry: PluginRegistry) -> Loaded:
-    """Read the configuration once, touching nothing. Needs no event loop, whose import takes a tenth of a command.
+    """Read the configuration once, without side effects. This needs no event loop, and may be called inside one.
 
     :raises ConfigError: when there is no configuration, or it cannot be read.
     """
-    reading = _load(options, registry)
-    try:
-        reading.send(None)
-    except StopIteration as end:
-        loaded: Loaded = end.value
-        return loaded
-    finally:
-        reading.close()
-    raise RuntimeError(f"the source {FILE_SOURCE!r} waits for something when it is opened")
-
-
-async def _load(options: Options, registry: PluginRegistry) -> Loaded:
-    if instances := stand_ins(options, registry, os.environ):
+    if instances := sources_from_environment(options, registry, os.environ):
         return Loaded(base=Desired(instances=instances), file=Desired(), origin=ENVIRONMENT)
     base = base_of(options.config)
     if not base.instances:
@@ -123,6 +114,12 @@ async def _load(options: Options, registry: PluginRegistry) -> Loaded:
         rng=Random(0),
         will=lambda order, function, payload: None,
     )
+    file = _run_without_event_loop(_read_file(provider, section, host))
+    return Loaded(base=base, file=file, origin=str(options.config))
+
+
+async def _read_file(provider: AnyProvider, section: Section, host: Host) -> Desired:
+    """Open the file source, and return its snapshot together with the problems of the file."""
     async with provider.open(structure(section, provider.config), host) as source:
         if not isinstance(source, SupportsLoad):
             raise ConfigError([section.places.problem(f"source {FILE_SOURCE!r} cannot be read before it runs")])
@@ -133,14 +130,31 @@ async def _load(options: Options, registry: PluginRegistry) -> Loaded:
             if error.rest is None:
                 raise
             desired = error.rest
-    return Loaded(base=base, file=desired, origin=str(options.config))
+    return desired
+
+
+def _run_without_event_loop(coroutine: Coroutine[Any, Any, Desired]) -> Desired:
+    """Run a coroutine that never waits, and return its result.
+
+    `Provider.open` is asynchronous, although the file source never waits. `anyio.run` cannot be used, because some
+    callers already run in an event loop, and because importing asyncio would make each command a tenth slower.
+    """
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: Desired = end.value
+        return result
+    finally:
+        coroutine.close()
+    raise RuntimeError(f"the source {FILE_SOURCE!r} waits for something when it is opened")
 
 
 def node_name(options: Options, *, node_name: str | None, members: Sequence[Member], machine: Machine) -> str:
     """Return this node's name.
 
-    The first of these decides: the option or the environment, the name in the file, the member with this host's name,
-    the member with one of this machine's addresses. Without members the host name will do.
+    The name is the first of these that exists: the option or environment variable, the name in the file, the member
+    with this machine's host name, the member with one of this machine's addresses. If no members are configured, it is
+    the host name.
 
     :param node_name: the name that the file gives to the machine that reads it (`localPeer.id`).
     :raises UnknownNodeError: when members are configured and this machine is none of them; the message lists both.
@@ -162,6 +176,7 @@ def node_name(options: Options, *, node_name: str | None, members: Sequence[Memb
     configured = ", ".join(f"{member.name} {member.address}" for member in members)
     addresses = (address.ip for device in machine.interfaces for address in device.addresses)
     own = ", ".join(str(address) for address in addresses if not address.is_loopback and not address.is_link_local)
-    found, kind = ("is more than one", ConfigError) if here else ("is none", UnknownNodeError)
+    found = "is more than one" if here else "is none"
+    error_type = ConfigError if here else UnknownNodeError
     message = f"this machine {found} of the configured members ({configured}): it is {host} with {own or 'no address'}"
-    raise kind([Problem(place=Place(file="--node"), message=f"{message}; say which one with --node")])
+    raise error_type([Problem(place=Place(file="--node"), message=f"{message}; say which one with --node")])

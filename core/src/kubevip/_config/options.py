@@ -29,11 +29,11 @@ class Options(NamedTuple):  # not of attrs: that import would double the time of
     instance: str = DEFAULT_INSTANCE
     """The daemon's name on this machine; each daemon touches only objects that bear its own name."""
     state_dir: Path = Path("/var/lib/kubevip")
-    """The absolute path of the folder with the lock, the control socket and the files that survive a restart."""
+    """The absolute path of the directory with the lock, the control socket and the files that survive a restart."""
     log_level: str = "info"
     log_format: str = "text"
     insecure: bool = False
-    """Whether peers without keys are accepted."""
+    """Whether peers without certificates are accepted."""
     trace_plugins: bool = False
     """Whether each registration of a plugin is logged."""
 

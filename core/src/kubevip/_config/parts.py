@@ -1,8 +1,8 @@
 """Keeps the resolved configuration up to date as sources publish snapshots: only parts that differ are resolved again.
 
-The frame is the items that snapshots list outside of their parts; it is resolved as a whole. Each part is resolved
-alone, so an unchanged part costs nothing. Parts that share a name or an address with one another or with the frame form
-the pool. The pool is resolved with the frame, which decides each conflict.
+The "frame" consists of the items that snapshots list outside of `Desired.parts`, and is resolved as a whole. Each part
+is resolved separately, so an unchanged part costs nothing. The "pool" consists of the parts that share a name or an
+address with each other or with the frame. The pool is resolved together with the frame, which settles those conflicts.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Resolution:
     def __init__(self, registry: PluginRegistry) -> None:
         self._registry = registry
         self._limiter = CapacityLimiter(1)
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._snapshots: Mapping[str, Desired] = {}
         self._frame: Frame | None = None
         self._resolved: Resolved | None = None
@@ -61,34 +61,36 @@ class Resolution:
         try:
             return await self._update(snapshots)
         except BaseException:
-            self._forget()
+            self._reset()
             raise
 
     async def _update(self, snapshots: Mapping[str, Desired]) -> Resolved:
-        before, self._snapshots = self._snapshots, snapshots
+        before = self._snapshots
+        self._snapshots = snapshots
         changed = dict.fromkeys(_changed(before, snapshots))
         touched = dict(changed)
         async for name in in_turns(changed):
             touched |= self._claim(name, _part(before, name), _part(snapshots, name))
-        is_other = self._frame is None or _without_parts(before) != _without_parts(snapshots)
-        if is_other:
+        has_frame_changed = self._frame is None or _without_parts(before) != _without_parts(snapshots)
+        if has_frame_changed:
             self._taken = frozenset(claim for desired in snapshots.values() for claim in _claims_of_frame(desired))
             touched |= dict.fromkeys(_names(snapshots))
         pool = set(self._pool.difference(touched))
         async for name in in_turns(touched):
             if self._clashes(name):
                 pool.add(name)
-        if is_other or self._pool.symmetric_difference(pool) or not pool.isdisjoint(changed):
+        if has_frame_changed or self._pool.symmetric_difference(pool) or not pool.isdisjoint(changed):
             changed |= dict.fromkeys(self._pool.symmetric_difference(pool))
             self._pool = frozenset(pool)
             frame = await self._resolve_frame()
             if frame != self._frame:
                 changed |= dict.fromkeys(_names(snapshots))
-            self._frame, self._resolved = frame, None
+            self._frame = frame
+            self._resolved = None
         async for name in in_turns(changed):
             self._resolve_part(name)
         if self._resolved is None or self._resolved.parts is not self._parts:
-            self._resolved = self._whole()
+            self._resolved = self._merge_all()
         return self._resolved
 
     # Claims that only one part may have
@@ -97,15 +99,15 @@ class Resolution:
         """Replace a part's old claims by its new ones; return the other parts that share one of them."""
         touched: dict[PartName, None] = {}
         for claim in _claims(before) if before is not None else ():
-            having = self._claims[claim]
-            having.pop(name, None)
-            touched |= having
-            if not having:
+            claimants = self._claims[claim]
+            claimants.pop(name, None)
+            touched |= claimants
+            if not claimants:
                 del self._claims[claim]
         for claim in _claims(now) if now is not None else ():
-            having = self._claims.setdefault(claim, {})
-            touched |= having
-            having[name] = None
+            claimants = self._claims.setdefault(claim, {})
+            touched |= claimants
+            claimants[name] = None
         return touched
 
     def _clashes(self, name: PartName) -> bool:
@@ -113,7 +115,7 @@ class Resolution:
         part = _part(self._snapshots, name)
         if part is None:
             return False
-        if not _stands_alone(part):
+        if not _is_self_contained(part):
             return True
         ports = {_port(it) for it in part.load_balancers}
         claims = set(_claims(part))
@@ -145,15 +147,17 @@ class Resolution:
             resolved = resolve_part(part, self._frame)
             if resolved != self._parts.get(name):
                 self._parts = self._parts.with_item(name, resolved)
-            if has_problems := bool(resolved.problems):
+            has_problems = bool(resolved.problems)
+            if has_problems:
                 self._with_problems[name] = resolved
         if had_problems or has_problems:
             self._resolved = None
 
-    def _whole(self) -> Resolved:
+    def _merge_all(self) -> Resolved:
         """Merge the resolved common items with the resolved parts."""
         assert self._frame is not None  # the frame is resolved first
-        frame, faulty = self._frame.resolved, self._with_problems.values()
+        frame = self._frame.resolved
+        faulty = self._with_problems.values()
         if self._resolved is not None:  # only the parts have changed
             return evolve(self._resolved, parts=self._parts)
         return evolve(
@@ -165,8 +169,9 @@ class Resolution:
 
 
 def _part(snapshots: Mapping[str, Desired], name: PartName) -> Desired | None:
-    desired = snapshots.get(name[0])
-    return desired.parts.get(name[1]) if desired is not None else None
+    source, part = name
+    desired = snapshots.get(source)
+    return desired.parts.get(part) if desired is not None else None
 
 
 def _names(snapshots: Mapping[str, Desired]) -> Iterator[PartName]:
@@ -184,8 +189,8 @@ def _without_parts(snapshots: Mapping[str, Desired]) -> list[tuple[str, Desired]
     return [(source, evolve(desired, parts=PersistentMap())) for source, desired in snapshots.items()]
 
 
-def _stands_alone(part: Desired) -> bool:
-    """Say whether a part can be resolved alone, with only the groups and instances of the frame."""
+def _is_self_contained(part: Desired) -> bool:
+    """Return whether a part can be resolved alone, with only the groups and instances of the frame."""
     if part.instances or part.agents or part.members or part.parts:
         return False
     own = {vip.name for vip in part.vips}

@@ -1,7 +1,8 @@
 """Turns the snapshots of all sources into one value: every name is looked up, every section is structured, once.
 
-Pure. An object that is wrong is left out with all objects that depend on it, each with a problem that names it; the
-other objects stay. `judgement` decides whether a problem leaves out one object or refuses its whole text.
+This module has no side effects. An invalid object is left out, together with all objects that depend on it, and each
+gets a problem that names it. The other objects stay. `validation.py` decides whether a problem leaves out one object or
+rejects the whole file.
 """
 
 from __future__ import annotations
@@ -40,6 +41,10 @@ NO_ELECTION = (
     "no election is configured, so no machine will hold its addresses: add `elections: {raft: {members: [...]}}`, or "
     "`elections: {single: {}}` for a machine that is alone"
 )
+
+
+class NoElectionProblem(Problem):
+    """A group needs an election, and the configuration has none. It is reported once, however many groups have it."""
 
 
 @frozen(kw_only=True)
@@ -92,13 +97,15 @@ def _stays_open(instance: ResolvedInstance) -> bool:
 
 
 class _Resolver:
-    """Resolves one configuration, or a part of one; notes problems as it goes.
+    """Resolves one configuration, or one part of it, and collects the problems.
 
     `groups` has its own valid groups; `named_groups` also has the names of its groups that are left out.
     """
 
     def __init__(self, desired: Desired, frame: Frame, problems: list[Problem]) -> None:
-        self.desired, self.frame, self.problems = desired, frame, problems
+        self.desired = desired
+        self.frame = frame
+        self.problems = problems
         self.causes = list(problems)
         self.used: dict[InstanceKey, ResolvedInstance] = {}
         self.groups: dict[str, Group] = {}
@@ -145,7 +152,7 @@ class _Resolver:
         severity: Severity = Severity.ERROR,
         has_own_cause: bool = False,
     ) -> None:
-        """Note that an object is left out; `has_own_cause`: for a reason that is noted at a place of its own."""
+        """Record that an object is left out; `has_own_cause` means that the root cause is reported elsewhere."""
         message = f"{what} {name!r} is left out: {why}"
         self.problems.append(Problem(place=places.at(*path), message=message, severity=severity, reason=why))
         if not has_own_cause:
@@ -157,10 +164,10 @@ class _Resolver:
     # Instances
 
     def instance(self, kind: Kind, name: str, places: Places, *path: str | int) -> ResolvedInstance | None:
-        """Return the instance that is called `name` at `path`; None: it is refused, and that was noted."""
-        looked = self.frame.instances.look_up(kind, name, places, *path)
-        self._add_problems(*looked.problems)
-        return looked.found
+        """Return the instance called `name` at `path`; if it is invalid, record its problems and return None."""
+        lookup = self.frame.instances.look_up(kind, name, places, *path)
+        self._add_problems(*lookup.problems)
+        return lookup.found
 
     def use(self, kind: Kind, name: str) -> None:
         """Mark an instance as one to open."""
@@ -204,7 +211,7 @@ class _Resolver:
             if item.group is None or item.group in groups or item.group in self.frame.groups:
                 continue
             if item.group != item.name and (meant := self.guesses.did_you_mean(item.group, defined)):
-                message = f"group {item.group!r} is not configured, so it is made{meant}"
+                message = f"group {item.group!r} is not configured, so it is created with default settings{meant}"
                 self._add_problems(item.places.problem(message, "group", severity=Severity.WARNING))
             groups[item.group] = Group(name=item.group, election="", places=Places(root=item.places.at("group")))
         self.named_groups = list(groups)
@@ -219,7 +226,7 @@ class _Resolver:
                 continue
             checks = [it.check for it in group.checks]
             if missing := [it for it in checks if self.instance(Kind.CHECK, it, group.places, "healthCheck") is None]:
-                # Never held unchecked: a node that should not have the address could keep it for ever.
+                # Never hold a group without its check, or an unhealthy node could keep the address for ever.
                 why = f"it needs health check {missing[0]!r}"
                 self._leave_out("group", group.name, why, group.places, "healthCheck", has_own_cause=True)
                 continue
@@ -236,20 +243,25 @@ class _Resolver:
             why = f"it names no election, and there are several: {', '.join(elections)}"
             self._leave_out("group", group.name, why, group.places)
         else:
-            self._leave_out("group", group.name, NO_ELECTION, group.places, severity=Severity.WARNING)
+            self._leave_out(
+                "group", group.name, NO_ELECTION, group.places, severity=Severity.WARNING, has_own_cause=True
+            )
+            self.causes.append(
+                NoElectionProblem(place=group.places.at(), message=NO_ELECTION, severity=Severity.WARNING)
+            )
         return ""
 
     # Virtual IPs
 
     def _vips(self) -> Iterator[VirtualIP]:
-        holders = {_place_of(member.address): f"member {member.name!r} has it" for member in self.frame.members}
+        holders = {_address_key(member.address): f"member {member.name!r} has it" for member in self.frame.members}
         for vip in self.desired.vips:
             is_incomplete = self._is_incomplete("virtual IP", vip.name)
-            if not is_incomplete and (why := holders.get(_place_of(vip.address, vip.interface))) is not None:
+            if not is_incomplete and (why := holders.get(_address_key(vip.address, vip.interface))) is not None:
                 self._leave_out("virtual IP", vip.name, f"{vip.address}: {why}", vip.places, "address")
                 continue
-            holders[_place_of(vip.address, vip.interface)] = f"virtual IP {vip.name!r} has it"
-            announced = self._announced(vip)
+            holders[_address_key(vip.address, vip.interface)] = f"virtual IP {vip.name!r} has it"
+            announced = self._resolve_announcers(vip)
             if not self._is_group(vip.group):
                 why = f"it needs group {vip.group!r}"
                 self._leave_out("virtual IP", vip.name, why, vip.places, "group", has_own_cause=True)
@@ -258,7 +270,7 @@ class _Resolver:
                     self.use(Kind.ANNOUNCER, name)
                 yield announced
 
-    def _announced(self, vip: VirtualIP) -> VirtualIP | None:
+    def _resolve_announcers(self, vip: VirtualIP) -> VirtualIP | None:
         """Look up the announcers of `vip` and structure its options."""
         options: dict[str, object] = {}
         is_complete = True
@@ -289,7 +301,7 @@ class _Resolver:
 
     # Load balancers
 
-    def _foresee_vips(self) -> set[str]:
+    def _predict_vip_names(self) -> set[str]:
         """Return the names of the virtual IPs that sources will publish."""
         sources = [(it.provider.foresee, it.config) for it in self.frame.instances.found]
         return {vip.name for foresee, config in sources if foresee is not None for vip in foresee(config).vips}
@@ -306,7 +318,8 @@ class _Resolver:
             str(vip.address): f": that is the address of {vip.name!r}, write its name" for vip in self.desired.vips
         }
         for written in self.desired.load_balancers:
-            balancer, places = written, written.places
+            balancer = written
+            places = written.places
             unknown = (it for it in written.bind_to if it not in configured and it not in names)
             if own := next((address for it in unknown if (address := _parse(it))), None):
                 balancer = evolve(written, bind_to=(), own_address=own)
@@ -318,7 +331,7 @@ class _Resolver:
             for index, name in enumerate(balancer.bind_to):
                 if name in vips:
                     continue
-                if name in configured or name in self._foresee_vips():
+                if name in configured or name in self._predict_vip_names():
                     self.problems.append(places.problem(f"virtual IP {name!r} is left out", "bindTo", index))
                 else:
                     meant = names.get(name) or self.guesses.did_you_mean(name, configured)
@@ -326,7 +339,7 @@ class _Resolver:
             for name in balancer.backend_sources:
                 if (Kind.SOURCE, name) not in self.frame.instances.configured:
                     self._add_problems(places.problem(f"there is no source {name!r}: add it to `sources`", "backends"))
-            proxied = self._proxied(evolve(balancer, bind_to=bound))
+            proxied = self._resolve_proxy(evolve(balancer, bind_to=bound))
             if balancer.bind_to and not bound:
                 # Never to be mistaken for an empty `bind_to`, which means every address.
                 why = "none of its virtual IPs is there"
@@ -342,11 +355,13 @@ class _Resolver:
         found = self.frame.instances.look_up(Kind.PROXY, balancer.proxy, Places()).found
         return found is not None and found.provider.passes_on is not None and found.provider.passes_on(balancer)
 
-    def _proxied(self, balancer: LoadBalancer) -> LoadBalancer | None:
+    def _resolve_proxy(self, balancer: LoadBalancer) -> LoadBalancer | None:
         """Look up the proxy of `balancer` and structure its options."""
         if not balancer.proxy:
             return None  # the entry is incomplete because its type is wrong
-        name, places, protocol = self._proxy_name(balancer), balancer.places, balancer.protocol
+        name = self._proxy_name(balancer)
+        places = balancer.places
+        protocol = balancer.protocol
         path = "proxy" if balancer.proxy != protocol else "type"
         instance = self.instance(Kind.PROXY, name, places, path)
         if instance is None:
@@ -369,7 +384,7 @@ class _Resolver:
                 return None
         check = balancer.health_check
         if check is not None and not provider.checks_backends:
-            why = f"proxy {name!r} asks no backends how they are: leave healthCheck out"
+            why = f"proxy {name!r} does not support health checks of backends: leave healthCheck out"
             self._leave_out("load balancer", balancer.name, why, places, "healthCheck")
             return None
         if isinstance(check, Section):
@@ -405,7 +420,7 @@ class _Resolver:
                 yield agent
 
 
-def _place_of(address: IPAddress, interface: str = "") -> tuple[IPAddress, str]:
+def _address_key(address: IPAddress, interface: str = "") -> tuple[IPAddress, str]:
     """Return a key that no two virtual IPs may share; a link-local address includes its interface (RFC 4007)."""
     return address, interface if address.version == 6 and address.is_link_local else ""
 

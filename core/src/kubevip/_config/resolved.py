@@ -58,7 +58,7 @@ class Resolved:
     digest: str = ""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     causes: tuple[Problem, ...] = field(default=(), eq=False)
-    """The problems that need mending, each once, without their consequences."""
+    """The root causes: the problems that the user has to fix, each once, without their consequences."""
 
     def of_kind(self, kind: Kind) -> tuple[ResolvedInstance, ...]:
         """Return the instances of one kind, in configured order."""

@@ -13,10 +13,10 @@ from anyio.lowlevel import checkpoint
 from attrs import evolve, frozen
 
 from kubevip._config.given_backends import GivenBackends
-from kubevip._config.judgement import errors_of, judge, problems_to_log
 from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
+from kubevip._config.validation import errors_of, problems_to_log, validate
 from kubevip._contract.calls import Feed, ignore_event
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.places import Place, Problem, Severity
@@ -51,13 +51,17 @@ _NOTHING = Desired()
 class Sources:
     """Merges the sources' snapshots, while `run` runs.
 
-    `base` is the command line's snapshot; it comes first, so no source overrides it. `status` has the node's status,
-    which sources may write back. `report(problems, digest)` is called when the problems, the digest or `refused`
-    change. `judge_text(known, desired, before)` returns the errors, else the warnings, of a text that comes after the
-    snapshots `known` and would replace `before`; it is called in any thread. `loaded` has the files that were read
-    before the start, by source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no
-    source has to publish its file again. `backends_file` keeps the backends that sources give. `notify` is that of the
-    observers.
+    :param base: the command line's snapshot. It comes first, so no source overrides it.
+    :param status: the node's status, which sources may write back.
+    :param report: `report(problems, digest)` is called when the problems, the digest or `refused` change.
+    :param validate_text: `validate_text(known, desired, before)` validates a file that comes after the snapshots
+        `known` and would replace `before`. It returns the errors, or else the warnings, and may be called in any
+        thread.
+    :param loaded: the files that were read before the start, by source.
+    :param resolved: the result of merging `loaded` with `base`. `wanted` starts with this value, so no source has to
+        publish its file again.
+    :param backends_file: stores the backends that sources provide.
+    :param notify: sends an event to the observers.
     """
 
     def __init__(
@@ -67,7 +71,7 @@ class Sources:
         *,
         status: Latest[Snapshot],
         report: Callable[[tuple[Problem, ...], str], None],
-        judge_text: Callable[[Sequence[Desired], Desired, Desired | None], tuple[Problem, ...]] | None = None,
+        validate_text: Callable[[Sequence[Desired], Desired, Desired | None], tuple[Problem, ...]] | None = None,
         loaded: Mapping[str, Desired] | None = None,
         resolved: Resolved | None = None,
         backends_file: Path | None = None,
@@ -82,9 +86,11 @@ class Sources:
         self.since: float | None = None
         self.warnings: dict[str, tuple[Problem, ...]] = {}
         """The warnings of each text that was accepted since the last `read_and_wait` began, by source."""
-        self._base, self._registry = base, registry
-        self._status, self._report = status, report
-        self._judge_text = judge_text if judge_text is not None else self._judge_names
+        self._base = base
+        self._registry = registry
+        self._status = status
+        self._report = report
+        self._validate_text = validate_text if validate_text is not None else self._validate_names
         self._reported: tuple[tuple[Problem, ...], str] = ((), "")
         self._snapshots: dict[str, Desired] = dict(loaded or {})
         self._merged: dict[str, Desired] = {}  # the snapshots that are in `wanted`
@@ -92,12 +98,12 @@ class Sources:
         self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
         self._changed = Event()
-        self._verdicts = Latest(dict.fromkeys(self._snapshots, 0))
+        self._result_counts = Latest(dict.fromkeys(self._snapshots, 0))
         """How often each file was accepted or refused, by source. Other sources need not answer a reload."""
         self._resolution = Resolution(registry)
-        self._given = GivenBackends(backends_file)
+        self._given_backends = GivenBackends(backends_file)
         if resolved is None or any(it.backend_sources for it in resolved.load_balancers):
-            resolved = resolve([*self._given.add_to({"": base, **self._snapshots}).values()], registry)
+            resolved = resolve([*self._given_backends.add_to({"": base, **self._snapshots}).values()], registry)
         followed = _followed(base, self._snapshots).keys() | self._snapshots.keys()
         self._apply_resolved(self._snapshots, resolved, changed=self._snapshots.keys(), followed=followed)
 
@@ -108,22 +114,22 @@ class Sources:
             self._changed = Event()
             by_source = dict(self._snapshots)
             snapshots = _followed(self._base, by_source)
-            resolved = await self._resolution.update(self._given.add_to(snapshots))
+            resolved = await self._resolution.update(self._given_backends.add_to(snapshots))
             changed = {
                 name for name in snapshots.keys() & by_source.keys() if by_source[name] != self._merged.get(name)
             }
             self._apply_resolved(by_source, resolved, changed=changed, followed=snapshots.keys())
-            await self._given.save()
+            await self._given_backends.save()
 
     async def follow(self, name: str, source: ConfigSource) -> None:
         """Run `source` and accept its snapshots, until it returns or this is cancelled."""
         await checkpoint()
         instance = self.wanted.value.instance(Kind.SOURCE, name) if self.wanted.value is not None else None
         if (name if instance is None else instance.provider.name) == FILE_SOURCE:
-            self._verdicts.set({name: 0, **self._verdicts.value})
+            self._result_counts.set({name: 0, **self._result_counts.value})
         else:  # a file may have had this name before
-            self._verdicts.set({each: count for each, count in self._verdicts.value.items() if each != name})
-        # A source gives no verdict on a text that it knows, and a reload may be waiting for one.
+            self._result_counts.set({each: count for each, count in self._result_counts.value.items() if each != name})
+        # A source skips a text whose digest it gets as `known`. Pass none if a reload may be waiting for its result.
         by_source = None if name in self._refused or self.reload.value else self._snapshots.get(name)
         feed = Feed(
             publish=partial(self._publish, name),
@@ -131,13 +137,13 @@ class Sources:
             status=self._status,
             reload=self.reload,
             known=by_source.text_digest if by_source is not None else "",
-            judge=partial(self._judge_source, name),
+            judge=partial(self._validate_source, name),
         )
         try:
             await source.run(feed)
         except ImportError as error:  # a module that is loaded late belongs to another version than the rest
-            if name in self._verdicts.value:
-                why = f"cannot be judged ({error}); if kubevip was upgraded, run: kubevip reload --upgrade"
+            if name in self._result_counts.value:
+                why = f"cannot be validated ({error}); if kubevip was upgraded, run: kubevip reload --upgrade"
                 self._reject(name, [Problem(place=Place(file="the configuration file"), message=why)])
             raise
 
@@ -146,14 +152,15 @@ class Sources:
         self.reload.set(self.reload.value + 1)
 
     async def read_and_wait(self) -> Refusal | None:
-        """Ask all sources to read again, and wait for the verdict on each file; return the newest standing refusal."""
-        seen, self.warnings = self._verdicts.value, {}
+        """Ask all sources to reload, and wait until each file is accepted or refused; return `refused`."""
+        seen = self._result_counts.value
+        self.warnings = {}
         self.read_again()
-        await self._verdicts.wait_until(lambda now: all(now.get(name) != count for name, count in seen.items()))
+        await self._result_counts.wait_until(lambda now: all(now.get(name) != count for name, count in seen.items()))
         return self.refused
 
     def replace_file(self, desired: Desired, problem: Problem) -> None:
-        """Refuse the file that is in force after all, and apply `desired` until the file changes."""
+        """Reject the active file, which turned out not to work, and use `desired` until the file changes."""
         self._publish(FILE_SOURCE, desired)
         self._reject(FILE_SOURCE, [problem])
 
@@ -169,22 +176,24 @@ class Sources:
 
     @property
     def file(self) -> Desired:
-        """The configuration file that is in force; an empty value where there is none."""
+        """The configuration file that is in effect; an empty value where there is none."""
         return self._merged.get(FILE_SOURCE, _NOTHING)
 
-    def _judge_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
-        """Judge a snapshot of the source `name` together with the snapshots of the sources before it."""
+    def _validate_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
+        """Validate a snapshot of the source `name` together with the snapshots of the sources before it."""
         by_source = dict(self._snapshots)
         before = by_source.pop(name, None)
         earlier = takewhile(lambda each: each != name, _followed(self._base, by_source | {name: desired}))
         known = [self._base if each == "" else by_source.get(each, _NOTHING) for each in earlier]
-        problems = self._judge_text(known, desired, before)
+        problems = self._validate_text(known, desired, before)
         if not (errors := errors_of(problems)):
             self.warnings[name] = problems
         return errors
 
-    def _judge_names(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
-        return judge(known, desired, self._registry).errors
+    def _validate_names(
+        self, known: Sequence[Desired], desired: Desired, before: Desired | None
+    ) -> tuple[Problem, ...]:
+        return validate(known, desired, self._registry).errors
 
     def _publish(self, name: str, desired: Desired) -> None:
         for balancer, backends in desired.backends.items():
@@ -192,20 +201,20 @@ class Sources:
                 self._reject(name, [Problem(place=Place(file=f"source {name}"), message=f"{balancer}: {why}")])
                 return
         self._snapshots[name] = desired
-        self._given.note(name, desired)
+        self._given_backends.note(name, desired)
         if self._refused.pop(name, None) is not None:
             self._recovered.add(name)
             self._report(*self._reported)
         self._changed.set()
-        self._count_verdict(name)
+        self._count_result(name)
 
-    def _count_verdict(self, name: str) -> None:
-        if name in (verdicts := self._verdicts.value):
-            self._verdicts.set({**verdicts, name: verdicts[name] + 1})
+    def _count_result(self, name: str) -> None:
+        if name in (verdicts := self._result_counts.value):
+            self._result_counts.set({**verdicts, name: verdicts[name] + 1})
 
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
         before = self._refused.get(name)
-        if name not in self._verdicts.value and before is not None and before.problems == tuple(problems):
+        if name not in self._result_counts.value and before is not None and before.problems == tuple(problems):
             return  # a source that polls repeats its refusal
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
         origin = problems[0].place.file if problems else f"source {name}"
@@ -214,7 +223,7 @@ class Sources:
             logger.error("%s", problem)
         logger.error("%s is refused: the previous configuration stays in force", origin)
         self._notify("configuration", f"a change was refused: {list_some(problems, 1) or origin}")
-        self._count_verdict(name)
+        self._count_result(name)
         self._report(*self._reported)
 
     def _apply_resolved(
@@ -234,7 +243,9 @@ class Sources:
             # a removed source loses its snapshot; a source that fails and is restarted keeps it
             self._snapshots = {name: desired for name, desired in self._snapshots.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}
-            self._verdicts.set({name: count for name, count in self._verdicts.value.items() if name in followed})
+            self._result_counts.set(
+                {name: count for name, count in self._result_counts.value.items() if name in followed}
+            )
         self.unread.set(frozenset(filter(None, followed)).difference(by_source))
         taken = [name for name in by_source if name in changed or name in self._recovered]
         self._recovered.difference_update(by_source)

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import evolve, field, frozen
 
-from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import load, load_plugins, node_name
 from kubevip._config.resolve import resolve
 from kubevip._config.review.certificates import find_certificate_problems
+from kubevip._config.review.files import ConfiguredFile, list_files
 from kubevip._config.review.unused import find_unused
 from kubevip._config.structuring.structure import in_file_order
+from kubevip._config.validation import errors_of, validate
 from kubevip._contract.calls import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.places import Severity
@@ -71,6 +72,10 @@ class Survey:
     `resolved` has their groups and load balancers; its `vips` lacks them.
     """
 
+    def list_files(self) -> Iterator[ConfiguredFile]:
+        """Yield the files and directories that the keys of the configuration name."""
+        return list_files(self.resolved)
+
     @property
     def errors(self) -> tuple[Problem, ...]:
         """The problems for which the configuration, or a part of it, would be refused."""
@@ -81,30 +86,35 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     """Read the configuration, and ask the providers to describe it.
 
     :param registry: the loaded plugins; None: load the plugins that `options` name.
-    :param is_about_file: judge the file and not the machine: a machine that is none of the nodes will do.
-    :raises ConfigError: when the configuration cannot be read, or for want of a node name.
+    :param is_about_file: validate only the file, so that the command also works on a machine that is not a node.
+    :raises ConfigError: when the configuration cannot be read, or for lack of a node name.
     """
     registry = registry or load_plugins(options)
     loaded = load(options, registry)
-    judged = judge((loaded.base,), loaded.file, registry)
-    resolved, awaited = _add_awaited((loaded.base, loaded.file), judged.resolved, registry)
-    machine, is_here, later = read_machine(), True, [vip for vips in awaited.values() for vip in vips]
+    validation = validate((loaded.base,), loaded.file, registry)
+    resolved, awaited = _add_awaited((loaded.base, loaded.file), validation.resolved, registry)
+    machine = read_machine()
+    is_here = True
+    later = [vip for vips in awaited.values() for vip in vips]
     try:
         node = node_name(options, node_name=resolved.node_name, members=resolved.members, machine=machine)
     except ConfigError:
-        if not is_about_file and not judged.errors:
+        if not is_about_file and not validation.errors:
             raise
-        node, is_here = resolved.members[0].name, False
-    answers = _ask_providers(options, resolved, node, machine, "node", later)
+        node = resolved.members[0].name
+        is_here = False
+    answers = _collect_descriptions(options, resolved, node, machine, "node", later)
     if is_here:
-        problems = [*_problems_of(answers), *_never_held(resolved.vips, node, machine)]
-    else:  # the nodes may have the devices and keys that this machine lacks
+        problems = [*_problems_of(answers), *_find_unusable_addresses(resolved.vips, node, machine)]
+    else:  # the nodes may have the interfaces and certificates that this machine lacks
         insecure = options._replace(insecure=True)
-        without_keys = _problems_of(_ask_providers(insecure, resolved, node, machine, "elsewhere", later))
+        without_certificates = _problems_of(
+            _collect_descriptions(insecure, resolved, node, machine, "elsewhere", later)
+        )
         errors = errors_of(_problems_of(answers))
-        problems = [it if it in without_keys else evolve(it, severity=Severity.WARNING) for it in errors]
+        problems = [it if it in without_certificates else evolve(it, severity=Severity.WARNING) for it in errors]
     problems += find_certificate_problems(resolved)
-    if not judged.errors:  # else the users of a section may be left out
+    if not validation.errors:  # else the users of a section may be left out
         problems += find_unused(loaded.file, resolved)
     return Survey(
         file=loaded.origin,
@@ -115,8 +125,8 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
         machine=machine,
         resolved=resolved,
         answers=tuple(answers),
-        problems=tuple(in_file_order((*judged.problems, *problems))),
-        is_refused=bool(judged.errors),
+        problems=tuple(in_file_order((*validation.problems, *problems))),
+        is_refused=bool(validation.errors),
         awaited=awaited,
     )
 
@@ -124,19 +134,20 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
 def _add_awaited(
     known: Sequence[Desired], resolved: Resolved, registry: PluginRegistry
 ) -> tuple[Resolved, dict[str, list[VirtualIP]]]:
-    """Return `Survey.resolved` and `Survey.awaited`; a source foresees an awaited virtual IP as incomplete."""
+    """Return `Survey.resolved` and `Survey.awaited`. A source marks an awaited virtual IP as incomplete."""
     named: list[VirtualIP] = []
     source_of: dict[str, str] = {}
     fixed = {vip.name for vip in resolved.vips}
     for source in resolved.of_kind(Kind.SOURCE):
-        foreseen: Desired = Desired() if source.provider.foresee is None else source.provider.foresee(source.config)
-        for vip in foreseen.vips:
-            if ("virtual IP", vip.name) in foreseen.incomplete and vip.name not in fixed:
+        predicted: Desired = Desired() if source.provider.foresee is None else source.provider.foresee(source.config)
+        for vip in predicted.vips:
+            if ("virtual IP", vip.name) in predicted.incomplete and vip.name not in fixed:
                 named.append(vip)
                 source_of[vip.name] = source.name
     if not named:
         return resolved, {}
-    whole, awaited = resolve((*known, Desired(vips=tuple(named))), registry), dict[str, list["VirtualIP"]]()
+    whole = resolve((*known, Desired(vips=tuple(named))), registry)
+    awaited = dict[str, list["VirtualIP"]]()
     for vip in whole.vips:
         if vip.name in source_of:
             awaited.setdefault(source_of[vip.name], []).append(vip)
@@ -144,8 +155,8 @@ def _add_awaited(
 
 
 @frozen(kw_only=True)
-class ChangeJudge:
-    """Finds the problems that `kubevip check` on the node `node` would print for a changed text. From any thread."""
+class ChangeValidator:
+    """Validates a changed file as `kubevip check` would on the node `node`. May be called from any thread."""
 
     options: Options
     registry: PluginRegistry
@@ -156,25 +167,29 @@ class ChangeJudge:
 
         `before` is the running snapshot. An error that it has on this machine, too, does not count against `desired`.
         """
-        judged = judge(known, desired, self.registry)
-        if judged.errors:
-            return judged.errors
-        here = self._problems_here(judged.resolved)
+        validation = validate(known, desired, self.registry)
+        if validation.errors:
+            return validation.errors
+        here = self._problems_here(validation.resolved)
         if errors := {problem.message: problem for problem in errors_of(here)}:
-            had = () if before is None else errors_of(self._problems_here(judge(known, before, self.registry).resolved))
+            had = (
+                ()
+                if before is None
+                else errors_of(self._problems_here(validate(known, before, self.registry).resolved))
+            )
             for problem in had:
                 errors.pop(problem.message, None)
-        reviewed = (*find_certificate_problems(judged.resolved), *find_unused(desired, judged.resolved))
-        warnings = (it for it in (*judged.problems, *here, *reviewed) if it.severity is Severity.WARNING)
+        reviewed = (*find_certificate_problems(validation.resolved), *find_unused(desired, validation.resolved))
+        warnings = (it for it in (*validation.problems, *here, *reviewed) if it.severity is Severity.WARNING)
         return tuple(errors.values() or warnings)
 
     def _problems_here(self, resolved: Resolved) -> Sequence[Problem]:
         machine = read_machine()
-        answers = _ask_providers(self.options, resolved, self.node, machine, "daemon")
-        return in_file_order((*_problems_of(answers), *_never_held(resolved.vips, self.node, machine)))
+        answers = _collect_descriptions(self.options, resolved, self.node, machine, "daemon")
+        return in_file_order((*_problems_of(answers), *_find_unusable_addresses(resolved.vips, self.node, machine)))
 
 
-def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:
+def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:
     """Yield a problem for each virtual IP that is the machine's own address, or a subnet's broadcast address."""
     for vip in vips:
         if broadcasts := machine.broadcast_on(vip.address):
@@ -190,7 +205,7 @@ def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Itera
             )
 
 
-def _ask_providers(
+def _collect_descriptions(
     options: Options,
     resolved: Resolved,
     node: str,
@@ -225,7 +240,8 @@ def _ask_providers(
             own = tuple(it for it in balancers if it.proxy == name)
             ask(Kind.PROXY, name, evolve(base, vips=tuple(vips), load_balancers=own), group)
 
-    vips_of, bound_to = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)
+    vips_of = defaultdict[str, list["VirtualIP"]](list)
+    bound_to = defaultdict[str, list["LoadBalancer"]](list)
     group_of = {vip.name: vip.group for vip in (*resolved.vips, *awaited)}
     for vip in resolved.vips:
         vips_of[vip.group].append(vip)
@@ -238,9 +254,9 @@ def _ask_providers(
     for election in resolved.of_kind(Kind.ELECTION):
         groups = {group.name for group in resolved.groups if group.election == election.name}
         ask(Kind.ELECTION, election.name, evolve(base, vips=tuple(it for it in resolved.vips if it.group in groups)))
-    witnessed = {it.instance.name for it in answers if it.description.holds_nothing}
+    witness_elections = {it.instance.name for it in answers if it.description.holds_nothing}
     for group in resolved.groups:
-        if group.election in witnessed:
+        if group.election in witness_elections:
             continue
         vips = tuple(vips_of[group.name])
         ask_proxies(bound_to[group.name], vips, group.name)
@@ -265,12 +281,12 @@ def _describe(instance: ResolvedInstance, outlook: Outlook) -> Description:
         why = f"this user may not see what it needs, so it is not checked: {error.filename}: {error.strerror}"
         description = Description(problems=(instance.places.problem(why, severity=Severity.WARNING),))
     else:
-        description = evolve(description, problems=tuple(_place(it, instance) for it in description.problems))
+        description = evolve(description, problems=tuple(_locate_problem(it, instance) for it in description.problems))
     caveat = () if instance.provider.is_exclusive else (NOT_EXCLUSIVE,)
     return evolve(description, lines=(*description.lines, *caveat))
 
 
-def _place(problem: Problem, instance: ResolvedInstance) -> Problem:
+def _locate_problem(problem: Problem, instance: ResolvedInstance) -> Problem:
     """Place a provider's problem in the instance's section, to which its path is relative."""
     if problem.place.line or problem.place.file not in ("", "(built in)"):
         return problem  # of an item, which knows its place

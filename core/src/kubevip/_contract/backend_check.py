@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 #: The longest text that a check sends or expects, in bytes.
-MOST_TEXT_BYTES = 4096
+MAX_TEXT_BYTES = 4096
 
 #: The types of check that each of these keys is for.
 _TYPES = {
@@ -93,7 +93,7 @@ class BackendCheck:
     close_connections: bool = False
     """Whether the connections of a backend are reset when it goes down, so that their clients connect again."""
     ca_file: CaFile | None = None
-    """Authorities (PEM) that must have signed the certificate, with `tls` and `https`; None: any will do."""
+    """CAs (PEM) that must have signed the certificate, with `tls` and `https`; None: any certificate is accepted."""
     interval: Duration = field(default=Duration(2.0))
     """The time from one probe to the next, in seconds."""
     retry_interval: Duration | None = None
@@ -109,7 +109,7 @@ class BackendCheck:
     fall: int = 3
     """Bad answers in a row after which a backend is down. The first answer after a start counts by itself."""
     expect_healthy: int | None = None
-    """How many backends pass when all is well, such as 1 for a primary; the others are no problem. None: all."""
+    """How many backends pass when nothing is wrong, such as 1 for a primary; the others are no problem. None: all."""
 
     @property
     def statuses(self) -> tuple[int, int]:
@@ -200,5 +200,5 @@ def _text_problems(key: str, text: str | None, digits: str | None) -> Iterator[s
         except ValueError:
             yield f'{key}Hex: expected pairs of hexadecimal digits, like "00 0a ff"'
         else:
-            if not 1 <= size <= MOST_TEXT_BYTES:
-                yield f"{key}: expected 1-{MOST_TEXT_BYTES} bytes, got {size}"
+            if not 1 <= size <= MAX_TEXT_BYTES:
+                yield f"{key}: expected 1-{MAX_TEXT_BYTES} bytes, got {size}"

@@ -39,7 +39,7 @@ class Listener:
     `tenure` is set on a listener that is bound to a virtual IP: ask it before binding.
     `options` has the item's structured options for the provider, or None.
     `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
-    After an upgrade the connections from before it may go on for `upgrade_drain_seconds`.
+    After an upgrade the connections from before it may continue for `upgrade_drain_seconds`.
     """
 
     name: str
@@ -69,7 +69,7 @@ class Serving(Protocol):
         """
 
     def set_drain(self, seconds: float) -> None:
-        """Set how long open connections may go on once the listener is left.
+        """Set how long open connections may continue once the listener is left.
 
         0 means reset them at once, which is the default of bound listeners; unbound ones start with `drain_seconds`.
         """
@@ -88,24 +88,24 @@ class Standby(Serving, Protocol):
         """
 
     def relay(self) -> None:
-        """Serve the clients that come: the address is there. Returns at once."""
+        """Start serving clients, because the address is now assigned. Returns at once."""
 
     async def close(self) -> None:
-        """Stop listening, reset the connections or let them drain; returns when that is done, also when cancelled."""
+        """Stop listening, reset the connections or let them drain; returns when that is done, even when cancelled."""
 
 
 class Will(Protocol):
-    """A last will, carried out by the keeper should this process die: it holds the function's name and the bytes."""
+    """Registers a cleanup action, which the keeper (the parent process) runs if this process dies."""
 
     def __call__(self, order: int, function: str, payload: bytes | None) -> None:
-        """Leave `function(payload)` to be called; lower orders first.
+        """Register `function(payload)` as a cleanup action; actions with a lower `order` run first.
 
-        Orders below 100 are clean-ups on this machine. Orders from 100 on notify the peers that the clean-ups are done,
-        so they are left out when a clean-up raised. `function` is "package.module:function" and uses the standard
-        library only; the keeper imports its module now, so that the call costs no import. It may be a generator
-        function: the peers are notified when the clean-ups have come to their first `yield`, and the rest is tidying
-        up. A later call with the same order and function replaces the payload; None withdraws it. Must be cheap; never
-        blocks.
+        Orders below 100 clean up this machine. Orders from 100 on notify the peers that the cleanup is done, so the
+        keeper skips them if a cleanup raised. `function` is "package.module:function" and may use only the standard
+        library. The keeper imports its module now, so that the later call needs no import. The function may be a
+        generator: the peers are notified when all cleanups have reached their first `yield`, and the remaining code
+        runs afterwards. A later call with the same order and function replaces the payload, and None removes the
+        action. This call is cheap and never blocks.
         """
 
 
@@ -124,20 +124,21 @@ class Host:
 
     - `incarnation` never repeats on this machine and instance.
     - `rng` is the process's source of randomness (seeded in tests).
-    - `state_dir` exists, mode 0700; an instance keeps its files in a folder of its own below it.
+    - `state_dir` exists, mode 0700; an instance keeps its files in a directory of its own below it.
     - `config_digest()` names this node's running configuration in at most eight characters, "" while there is none. The
       members of an election can compare it.
     - `urgent(priority)` returns a context in which this process runs in real time (SCHED_FIFO, 1 to 99); it yields
       whether that is permitted. It is for elections that count in milliseconds. Child processes do not inherit it, and
       500 ms of work without a pause suspend it.
-    - `keep_open(descriptor)` lets the keeper hold a copy of a descriptor until it has carried out the last wills. It
-      returns a function that ends this; call that before closing the descriptor. It is for descriptors that take the
-      kernel long to release, like raw sockets: the keeper notifies no peer until the dead process is reaped.
+    - `keep_open(descriptor)` makes the keeper hold a copy of a descriptor until it has run the cleanup actions. It
+      returns a function that releases the copy; call that before closing the descriptor. Use it for descriptors that
+      the kernel is slow to release, such as raw sockets, because the keeper notifies no peer until the dead process is
+      reaped.
     - `marks(group)` returns the marks by which a group's election identifies its nodes, this node first; see
       `kubevip.abc.SupportsMarks`. It is empty for an election without marks.
     - `why_nobody_leads(election, group)` asks the election of that name, also about a group for which this node is no
       candidate; see `kubevip.abc.SupportsReasons`. It is empty for an election that gives no reasons.
-    - `machine()` reads the current devices and addresses.
+    - `machine()` reads the current interfaces and addresses.
     - `await status()` returns the output of `kubevip status --json`. A thread computes it, so that thousands of
       addresses delay no heartbeat.
     """
@@ -158,17 +159,17 @@ class Host:
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
     handed_over: Handover | None = None
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
-    """For elections, which pass it on to their other nodes."""
+    """The backends that an operator has drained. Elections replicate them to their other nodes."""
     notes: Notes = field(factory=Notes)
-    """For plugins that leave facts to the next holder, and for the elections that carry them."""
+    """Records that plugins write for the next holder, and that elections replicate."""
     on_reconfigure: Callable[[Callable[[Any], bool]], None] = lambda apply: None  # Any: the provider's own class
     """`on_reconfigure(apply)` lets an open instance take a changed section: the core calls `apply(config)`.
 
-    `apply` returns at once: True if the instance goes on with that configuration. Otherwise the core closes the
-    instance and opens it anew, as it does for every instance that has not called this.
+    `apply` returns at once, with True if the instance has applied the configuration. Otherwise the core closes the
+    instance and opens it again, as it does for every instance that has not called `on_reconfigure`.
     """
     note_interruption: Callable[[Sequence[str], str], None] = lambda keys, effect: None
-    """`note_interruption(keys, effect)`: `apply` has taken these keys, and clients notice; `kubevip reload` says so."""
+    """`note_interruption(keys, effect)` makes `kubevip reload` report that applying these keys affected clients."""
     history: Callable[[], Sequence[HistoryRow]] = tuple
     """`history()` returns the records of `kubevip history`, the newest last; none while no observer keeps them."""
 
@@ -181,11 +182,11 @@ class Feed:
     - `reject(problems)` reports that the input could not be read; the last good snapshot stays.
     - `status` has the holder of each address, for sources that write it back.
     - `reload` grows when the user asks to read again (SIGHUP).
-    - `known` is the `text_digest` of the source's snapshot in force, from `SupportsLoad` or from before a restart of
+    - `known` is the `text_digest` of the source's snapshot in effect, from `SupportsLoad` or from before a restart of
       the source; "" if there is none, and after a reload. A source that begins with the same text need not publish it.
-    - `judge(desired)` returns the errors for which `kubevip check` would refuse a snapshot; call it in any thread. It
-      is for a source that is refused as a whole, like a file that a person writes: one mistake must not take away
-      running items.
+    - `judge(desired)` validates a snapshot, and returns the errors for which `kubevip check` would refuse it; call it
+      in any thread. Use it for input that is accepted or refused as a whole, such as a file that a person edits, so
+      that one mistake does not remove running items.
     """
 
     publish: Callable[[Desired], None]
@@ -204,7 +205,7 @@ class Event:
 
     leading     group, term, why ("n3 is silent", "" where the election does not say), kind (as in `Cause`)
     following   group, leader
-    announced   vip, group, outage_ms (the parts of `Outage`; empty where no takeover ended)
+    announced   vip, group, outage_ms (the parts of `Outage`; empty where no failover ended)
     withdrawn   vip
     health      vip, level ("good", "degraded", "failed")
     fit, unfit  group (one of its health checks begins to pass, or to fail)
@@ -253,10 +254,11 @@ class CheckResult:
 class Outlook:
     """The facts from which a provider describes its actions for `kubevip check` and `plan`, touching nothing.
 
-    `vips` and `load_balancers` are the items to describe; `devices` maps a virtual IP's name to the device
-    it would be on here, if there is one. `state_dir` is that of the daemon, which may run now; it need not be there, or
-    be readable. `status` is the running daemon's status, for `Provider.examine`; None: there is none.
-    `asker` is the daemon itself, a command on this node, or a command on a machine that is none of the nodes.
+    `vips` and `load_balancers` are the items to describe. `devices` maps the name of each virtual IP to the interface
+    that it would use here, if there is one. `state_dir` is the state directory of the daemon, which may be running; the
+    directory may be missing or unreadable. `status` is the running daemon's status, for `Provider.examine`, or None if
+    no daemon runs. `asker` says who is calling: the daemon itself, a command on this node, or a command on a machine
+    that is not a node.
     """
 
     node_name: str
@@ -272,7 +274,11 @@ class Outlook:
     asker: Literal["daemon", "node", "elsewhere"] = "node"
 
     def severity_of(self, error: Exception) -> Severity:
-        """Judge a named file that cannot be used: the nodes may have a missing one, the daemon a forbidden one."""
+        """Return the severity of an error with a file that the configuration names.
+
+        It is only a warning if the daemon might still read the file: a command may lack the daemon's permissions, or
+        run on a machine that is not a node.
+        """
         is_forbidden = isinstance(error, PermissionError) and self.asker != "daemon"
         return Severity.WARNING if is_forbidden or self.asker == "elsewhere" else Severity.ERROR
 
@@ -284,9 +290,7 @@ class Outlook:
         except (OSError, ValueError, KubevipError) as error:
             cause = next((it for it in (error.__context__, error) if isinstance(it, OSError)), error)
             reason = getattr(cause, "reason", None) or getattr(cause, "strerror", None) or cause
-            message = (
-                f"{getattr(cause, 'filename', None) or path} cannot be used ({reason}): mend the file, or its path"
-            )
+            message = f"{getattr(cause, 'filename', None) or path} cannot be used ({reason}): fix the file, or its path"
             return (Problem(place=Place(file="", path=(key,)), message=message, severity=self.severity_of(cause)),)
         return ()
 
@@ -296,7 +300,7 @@ class Finding:
     """One finding of `kubevip doctor` about this machine, or about a machine that it reaches.
 
     `fact` names the examined object and its state: "a sync of /var/lib/kubevip takes 2 ms". For a bad state,
-    `consequence` gives its effect and `remedy` the way to mend it; both are empty where all is well.
+    `consequence` gives its effect and `remedy` the way to fix it; both are empty where all is well.
     """
 
     fact: str
@@ -320,11 +324,11 @@ class Socket:
 
 @frozen(kw_only=True)
 class Opening:
-    """Packets that this machine's firewall has to let in; `kubevip doctor` and `plan` look whether it does.
+    """Packets that this machine's firewall has to allow; `kubevip doctor` and `plan` check that it does.
 
-    `purpose` names who waits for them: "load balancer 'web'". `protocol` is "tcp", "udp", or "vrrp" without a port.
-    Without `sources` they come from anybody, without `destinations` to any address of the machine, without `device`
-    by the device of those addresses. They are `is_translated` if a rule has changed their destination (DNAT).
+    `purpose` names the receiver: "load balancer 'web'". `protocol` is "tcp", "udp", or "vrrp", which has no port. Empty
+    `sources` means any sender, empty `destinations` any address of the machine, and an empty `device` the interface of
+    those addresses. `is_translated` is true if a rule has changed the packets' destination (DNAT).
     """
 
     purpose: str
@@ -338,7 +342,7 @@ class Opening:
 
 @frozen(kw_only=True)
 class Description:
-    """A provider's account of the actions that it would take.
+    """Describes what a provider would do with its configuration.
 
     `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"), and
     `openings` has the incoming ones as data. The path of a problem's place is relative to the provider's section.
@@ -354,7 +358,7 @@ class Description:
 
 @frozen(kw_only=True)
 class Handover:
-    """The state that the next version of a service needs to go on where this version stopped.
+    """The state that the next version of a service needs to continue after an upgrade.
 
     `state` is JSON-compatible. It may name open files by their numbers; the files in `descriptors` stay open. The next
     version closes them, or uses them.

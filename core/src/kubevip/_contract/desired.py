@@ -1,4 +1,4 @@
-"""The values that describe the desired state: a source publishes it, and the core brings it about.
+"""The values that describe the desired state. Sources publish it, and the core makes the node match it.
 
 All are immutable and compare by value. A value's place in a file (`places`) never takes part in a
 comparison, so a comment added above a virtual IP changes nothing.
@@ -56,7 +56,8 @@ class Instance:
     is_private: bool = False
     """Whether a source adds the instance for its own items.
 
-    A group that names no election does not get it. Another instance with the same claim takes its place.
+    A group that names no election never uses a private instance. If another instance claims the same resource
+    (`Provider.claims`), that instance is used instead.
     """
 
 
@@ -79,12 +80,13 @@ class Placement:
 
 @frozen(kw_only=True)
 class NodeCheck:
-    """A check that a node has to pass, again and again, to be fit for a group. `check` names an instance.
+    """A periodic health check that a node must pass to be fit for a group. `check` names an instance.
 
     The check runs every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the
     node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself. A check with a
     `weight` makes no node unfit; it is added to the priority while the check passes, or if negative while it fails.
-    `expect_healthy` is the number of nodes that pass when all is well, such as 1 for a database's primary; None: all.
+    `expect_healthy` is the number of nodes that pass when nothing is wrong, such as 1 for a database's primary; None:
+    all.
     """
 
     check: str
@@ -98,12 +100,12 @@ class NodeCheck:
 
 @frozen(kw_only=True)
 class Group:
-    """One leadership: its virtual IPs are held together by one node. `election` names an instance.
+    """A group of virtual IPs that one node holds together. `election` names an instance.
 
-    `is_drained`: this node holds them only while no other node can, as after `kubevip drain`.
-    `is_second_choice`: it counts as half as fit. `is_last_choice`: it gives way to every node that serves any client.
-    A node is fit for the group while it passes `health_check` and all `further_checks`; with `withdraws_when_unfit` it
-    holds the group only then. The core copies `has_many_holders` from the election's provider.
+    With `is_drained` this node holds the group only while no other node can, as after `kubevip drain`. With
+    `is_second_choice` its fitness is halved. With `is_last_choice` it yields to every node that serves any client. A
+    node is fit for the group while it passes `health_check` and all `further_checks`. With `withdraws_when_unfit` an
+    unfit node never holds the group. The core copies `has_many_holders` from the election's provider.
     """
 
     name: str
@@ -128,7 +130,7 @@ class Group:
 class VirtualIP:
     """An address that exactly one node holds.
 
-    `interface` is a device name or "auto": the device whose subnet holds the address, else the default route's.
+    `interface` is an interface name or "auto": the interface whose subnet holds the address, else the default route's.
     `announcers` names instances, outermost first. `options` holds a section per announcer that has options for this
     item. `prefix_length` is the length of the address's subnet, if the user wrote one. `moves_group`: whether the group
     leaves a node that cannot hold this address but can hold others of the group.
@@ -146,7 +148,7 @@ class VirtualIP:
 
     @property
     def socket_address(self) -> IPAddress:
-        """The address as sockets need it: a link-local address includes its device."""
+        """The address as sockets need it: a link-local address includes its interface."""
         if not isinstance(self.address, IPv6Address) or not self.address.is_link_local or self.interface == "auto":
             return self.address
         return IPv6Address(f"{IPv6Address(self.address.packed)}%{self.interface}")
@@ -186,11 +188,12 @@ class Backend:
 
 @frozen(kw_only=True)
 class LoadBalancer:
-    """A port that is balanced over backends.
+    """A port whose connections are distributed over backends.
 
-    `bind_to` names virtual IPs: the listener is there while this node holds them; empty: every address of every node,
-    always. `protocol` is the user's `type` ("tcp"); `proxy` names the proxy instance. Connections go on for
-    `drain_seconds` after their backend or listener was removed, and for `upgrade_drain_seconds` after an upgrade.
+    `bind_to` names virtual IPs, and the listener is open while this node holds them. If it is empty, every node always
+    listens on all its addresses. `protocol` is the user's `type` ("tcp"), and `proxy` names the proxy instance. Open
+    connections continue for `drain_seconds` after their backend or listener was removed, and for
+    `upgrade_drain_seconds` after an upgrade.
     """
 
     name: str

@@ -13,9 +13,9 @@ from kubevip._contract.toolbox.latest import Latest
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
-#: So many backends are remembered; enabled backends are forgotten first.
-MOST_BACKENDS = 2000
-LONGEST_NAME = 260
+#: This many backends are remembered; enabled backends are forgotten first.
+MAX_BACKENDS = 2000
+MAX_NAME_LENGTH = 260
 
 #: The least time between two writes to a store.
 WRITE_SECONDS = 0.5
@@ -24,8 +24,9 @@ WRITE_SECONDS = 0.5
 class DrainedBackends:
     """Counts how often `kubevip backend` has drained or enabled each backend; an odd count means drained.
 
-    Of two counts the higher one is the newer, so nodes agree without a leader or a clock. An election passes `text` on
-    to its other nodes, gives theirs to `merge`, and sets `is_shared`; an election with a store calls `keep_in`.
+    The higher of two counts is the newer, so nodes agree without a leader or a clock. An election sends `text` to its
+    other nodes, passes their texts to `merge`, and sets `is_shared`. An election with a shared store calls `keep_in`
+    instead.
     """
 
     def __init__(self) -> None:
@@ -72,12 +73,13 @@ class DrainedBackends:
 
     def _raise_counts(self, others: Mapping[str, int]) -> None:
         counts = {**self._counts, **{name: it for name, it in others.items() if it > self._counts.get(name, 0)}}
-        kept = dict(sorted(counts.items(), key=lambda item: (item[1] % 2 == 0, item[0]))[:MOST_BACKENDS])
+        kept = dict(sorted(counts.items(), key=lambda item: (item[1] % 2 == 0, item[0]))[:MAX_BACKENDS])
         if kept != self._counts:
-            self._counts, self.names = kept, frozenset(name for name, count in kept.items() if count % 2)
+            self.names = frozenset(name for name, count in kept.items() if count % 2)
+            self._counts = kept
             self.text.set(json.dumps(kept, separators=(",", ":")))
 
 
 def _read_counts(data: object) -> dict[str, int]:
     items = cast("dict[str, object]", data).items() if isinstance(data, dict) else ()
-    return {name: it for name, it in items if type(it) is int and it < 2**53 and len(name) <= LONGEST_NAME}
+    return {name: it for name, it in items if type(it) is int and it < 2**53 and len(name) <= MAX_NAME_LENGTH}

@@ -1,4 +1,4 @@
-"""Standing for a group: the candidacy that an election receives, and the reports that it makes."""
+"""The values that the core and an election exchange: the candidacy for a group, and the reports of leadership."""
 
 from __future__ import annotations
 
@@ -23,17 +23,19 @@ class Leading:
     `term` is an integer that never repeats for a group within this process. A report with the same term moves the end
     of the tenure; one with another term ends it and begins the next.
 
-    An election that leads many groups by one promise gives all of them the same `lease`, where `Candidacy.shares_lease`
-    says that the core reads it. It then renews the lease alone, however many groups there are.
+    An election that leads many groups with one promise gives all of them the same `lease`, if `Candidacy.shares_lease`
+    is true. It then renews only that lease, however many groups there are.
 
     `rank` and `is_draining` are for announcers of routes, and may change within a term. Routers prefer the holder with
-    the higher rank, so each holder of a group has a higher one than the holder before, on any node. 0 is the last
-    resort; None: the election has no ranks. A holder that `is_draining` still answers, but attracts no clients.
+    the higher rank, so each new holder of a group must have a higher rank than the previous holder. Rank 0 is the last
+    resort, and None means that the election has no ranks. A holder that `is_draining` still answers, but attracts no
+    clients.
 
-    `needs_probes`: the election cannot rule out another holder, so announcers ask the network for each address first,
-    and wait while another machine answers. It is read when a term begins. So is `vacant_until`, an exception to that:
-    the previous holder has had all addresses, has silenced them, and no other node can take them before that time. An
-    announcer that has heard the previous holder announce an address may raise it without probes until then.
+    `needs_probes` means that the election cannot rule out another holder. Announcers then probe the network for each
+    address first, and wait while another machine answers. `vacant_until` is an exception: the previous holder had all
+    addresses and has silenced them, and no other node can take them before that time. Until then an announcer may
+    assign an address without probes, if it has heard the previous holder announce that address. Both fields are read
+    only when a term begins.
     """
 
     term: int
@@ -50,9 +52,9 @@ class Leading:
 class Following:
     """This node does not lead; `leader` is the name of the node that does, if it is known.
 
-    An election that gives leadership away in good order says until when no other node can lead, a reading of
-    `anyio.current_time()`: the addresses may answer until the core withdraws them, which it does at once, one after the
-    other. Otherwise all addresses fall silent first, and are withdrawn then.
+    After an orderly transfer, `valid_until` is the `anyio.current_time()` until which no other node can lead. The
+    addresses may then answer until the core has withdrawn them, which it starts at once. Without `valid_until` all
+    addresses are silenced first, and withdrawn afterwards.
 
     `cause` says why `leader` got the group, if the election knows that on every node.
     """
@@ -67,20 +69,21 @@ Leadership = Leading | Following  #: A report of an election.
 
 @frozen(kw_only=True)
 class Candidacy:
-    """The core's request that an election stand for one group.
+    """The core's request that an election make this node a candidate for one group.
 
-    `report` takes each change and each renewal, from the event-loop thread. `fitness` is 0 (unfit) to 100 and changes
-    while standing. `grace_seconds` bounds the release after a cancellation. `withdrawn()` returns when no address of an
-    earlier report answers any more: after reporting `Following`, an election that gives leadership away without being
-    cancelled awaits it before it releases; without it, it waits for the end of the lease.
+    The election calls `report` for each change and each renewal, from the event-loop thread. `fitness` is 0 (unfit) to
+    100, and changes over time. `grace_seconds` limits how long the release after a cancellation may take. `withdrawn()`
+    returns when the addresses of all earlier reports have stopped answering. An election that gives up leadership
+    without being cancelled reports `Following`, awaits `withdrawn()`, and then releases. If `withdrawn` is None, it
+    waits until the lease expires.
 
-    `soonest_takeover()` is in seconds: this node's addresses cannot be silenced in less, should this process hang, so
-    that no other node may take over sooner after the last renewal that was asked for. It is 0 where a fence silences
-    them. It may change; an election that cannot keep it says so in its status.
+    `soonest_takeover()` returns the seconds that this node's addresses need to stop answering if this process hangs. No
+    other node may take over sooner than that after the last renewal was requested. The value is 0 if a fence silences
+    the addresses, and it may change. An election that cannot respect it reports that in its status.
 
     `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
 
-    `vips()` returns the group's current virtual IPs; they may change while standing.
+    `vips()` returns the group's current virtual IPs; they may change during the candidacy.
     `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
     `is_second_choice`: whether the fitness is lowered on purpose, by `Group.is_second_choice`.
     `fitness_without_checks`: the fitness if all checks passed, for an election that weighs checks itself.

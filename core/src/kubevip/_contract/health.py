@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Level(enum.IntEnum):
-    """A level of health; the number is the fitness that the level leaves the node for its group."""
+    """A level of health. The number is the highest fitness that a node can have with a part at this level."""
 
     FAILED = 0
     DEGRADED = 50
@@ -23,7 +23,7 @@ class Level(enum.IntEnum):
 
 @frozen(kw_only=True)
 class Health:
-    """The health of an announcer or agent; `reason` is one line for people, empty when all is well."""
+    """The health of an announcer or agent; `reason` is one line for people, empty when nothing is wrong."""
 
     level: Level = Level.GOOD
     reason: str = ""
@@ -33,14 +33,14 @@ class Health:
     """The share of an address's clients, 0 to 1, that would not reach this node. An announcer reports it on standby,
     too, so that elections can compare it."""
     settle_seconds: float = 0.0
-    """How much later other nodes may notice the same fault; the holder counts it against itself only then."""
+    """How much later other nodes may notice the same fault. The holder lowers its fitness only after this delay."""
 
 
 @frozen(kw_only=True)
 class RequestCounts:
     """The HTTP requests that were answered since a listener began to listen.
 
-    A request's latency lasts from the end of its head to the head of the response.
+    A request's latency lasts from the end of its headers to the headers of the response.
     """
 
     BOUNDS_SECONDS: ClassVar[tuple[float, ...]] = BOUNDS_SECONDS
@@ -90,10 +90,11 @@ class ListenerHealth:
     listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes the requests that
     the proxy answered itself; None: it does not read HTTP. `warning` is a fault that no client notices yet.
 
-    `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
-    better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
-    reports it, too. `is_unusable`: it turns every client away, and other nodes know beforehand whether theirs would.
-    `shortfall`: likewise the share of its routes, from 0 to 1, that turn their clients away.
+    `is_broken` means that the cause of `problem` is local, such as workers that keep crashing, so another node would do
+    better. The node is then unfit for the group of a bound listener, or for all groups if the listener is unbound. A
+    listener on standby reports this, too. `is_unusable` means that the listener refuses every client, and that other
+    nodes know in advance whether their listeners would. `shortfall` is similar, but gives the share of routes, from 0
+    to 1, that refuse their clients.
     """
 
     connections: int = 0

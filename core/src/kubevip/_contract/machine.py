@@ -1,4 +1,4 @@
-"""A machine's devices and their addresses, as values; the hook `kubevip_machine` reads them."""
+"""A machine's interfaces and their addresses, as values; the hook `kubevip_machine` reads them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Interface:
-    """A network device with the addresses that are on it, each with its prefix, and the other names that it has."""
+    """A network interface with the addresses that are on it, each with its prefix, and the other names that it has."""
 
     name: str
     addresses: tuple[IPv4Interface | IPv6Interface, ...] = ()
@@ -28,7 +28,7 @@ class Interface:
 
 @frozen(kw_only=True)
 class Machine:
-    """The devices of a machine, and the device of its default route per family ("" if there is none)."""
+    """The interfaces of a machine, and the interface of its default route per family ("" if there is none)."""
 
     host_name: str = ""
     interfaces: tuple[Interface, ...] = ()
@@ -37,14 +37,14 @@ class Machine:
 
     @cached_property
     def _with_subnets(self) -> tuple[tuple[str, IPv4Interface | IPv6Interface], ...]:
-        """The few addresses that have a subnet, each with its device. A holder has thousands of others."""
-        found = ((device.name, own) for device in self.interfaces for own in device.addresses)
+        """The few addresses that have a subnet, each with its interface. A holder has thousands of others."""
+        found = ((nic.name, own) for nic in self.interfaces for own in nic.addresses)
         return tuple((name, own) for name, own in found if own.network.prefixlen < own.max_prefixlen)
 
     @cached_property
-    def _devices(self) -> Mapping[IPAddress, str]:
-        """The first device that has each address."""
-        return {own.ip: device.name for device in reversed(self.interfaces) for own in device.addresses}
+    def _interface_by_address(self) -> Mapping[IPAddress, str]:
+        """The first interface that has each address."""
+        return {own.ip: nic.name for nic in reversed(self.interfaces) for own in nic.addresses}
 
     @cached_property
     def _broadcasts(self) -> Mapping[IPAddress, str]:
@@ -52,48 +52,50 @@ class Machine:
         return {it.broadcast_address: name for name, it in subnets if it.version == 4 and it.prefixlen <= 30}
 
     def interface(self, name: str) -> Interface | None:
-        """Return the device called `name`, if there is one; its other names will do."""
-        called = (device for device in self.interfaces if name == device.name or name in device.other_names)
+        """Return the interface that has `name` as its name or as an alternative name, if there is one."""
+        called = (nic for nic in self.interfaces if name == nic.name or name in nic.other_names)
         return next(called, None)
 
     def device_of(self, address: IPAddress) -> str:
-        """Return the device that has `address`; "" if none has."""
-        return self._devices.get(address, "")
+        """Return the interface that has `address`; "" if none has."""
+        return self._interface_by_address.get(address, "")
 
     def is_own(self, address: IPAddress) -> bool:
-        """Say whether the machine has `address` together with a subnet, as virtual IPs never are on a device."""
-        return address in self._devices and any(own.ip == address for _, own in self._with_subnets)
+        """Return whether `address` is the machine's own: it is assigned with a subnet, which a virtual IP never is."""
+        return address in self._interface_by_address and any(own.ip == address for _, own in self._with_subnets)
 
     def device_for(self, address: IPAddress, interface: str = "auto") -> str:
-        """Return the device that a virtual IP belongs on; "" if there is none.
+        """Return the interface that a virtual IP belongs on; "" if there is none.
 
-        "auto" is the device whose subnet holds the address (the longest prefix wins; host routes do not count), then
-        the device of the default route of that family.
+        "auto" is the interface whose subnet holds the address (the longest prefix wins; host routes do not count), then
+        the interface of the default route of that family.
         """
         if interface != "auto":
             return named.name if (named := self.interface(interface)) is not None else ""
-        best, length = "", -1
+        best = ""
+        length = -1
         for name, own in self._with_subnets:
             if address in own.network and own.network.prefixlen > length:
-                best, length = name, own.network.prefixlen
+                best = name
+                length = own.network.prefixlen
         return best or (self.default_device4 if address.version == 4 else self.default_device6)
 
     def has_subnet_for(self, address: IPAddress, interface: str) -> bool:
-        """Say whether the device `interface` has a subnet with `address`, so that its neighbours look for it there."""
-        device = self.interface(interface)
-        if device is None:
+        """Return whether `address` is in a subnet of `interface`, so that neighbours expect it on that link."""
+        nic = self.interface(interface)
+        if nic is None:
             return False
-        return any(name == device.name and address in own.network for name, own in self._with_subnets)
+        return any(name == nic.name and address in own.network for name, own in self._with_subnets)
 
     def without_held(self, addresses: Collection[IPAddress]) -> Machine:
-        """Return the machine without each of `addresses` that a running kubevip has raised."""
+        """Return the machine without each of `addresses` that a running kubevip has assigned."""
 
-        def without(device: Interface) -> Interface:
-            held = {address for address in device.temporary if address in addresses}
-            return evolve(device, addresses=tuple(own for own in device.addresses if own.ip not in held))
+        def without(nic: Interface) -> Interface:
+            held = {address for address in nic.temporary if address in addresses}
+            return evolve(nic, addresses=tuple(own for own in nic.addresses if own.ip not in held))
 
         return evolve(self, interfaces=tuple(map(without, self.interfaces)))
 
     def broadcast_on(self, address: IPAddress) -> str:
-        """Return the device whose subnet has `address` as its broadcast address; else "". IPv6 has none."""
+        """Return the interface whose subnet has `address` as its broadcast address; else "". IPv6 has none."""
         return self._broadcasts.get(address, "")

@@ -1,4 +1,4 @@
-"""Notes: what a plugin knows on one node, and needs on the node that takes over."""
+"""Notes let a plugin pass information from the current holder to the node that takes over."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ class Notes:
     A copy may be late, old or missing, and outlives its writer. Use this in the event-loop thread only.
     """
 
-    MOST_RECORDS, LONGEST_RECORD = 50_000, 64
+    MOST_RECORDS = 50_000
+    LONGEST_RECORD = 64
     """A node's limits for one topic; an election carries no more. The name of a topic is as short as a record."""
 
     def __init__(self) -> None:
@@ -25,7 +26,7 @@ class Notes:
         self.heard: dict[object, Mapping[str, Set[bytes]]] = {}
         """The records of other nodes, by a key that their election chooses. It keeps them up to date."""
         self.carriers: set[object] = set()
-        """The elections that have somebody to send records to. Without one, nobody needs to write any."""
+        """The elections that have peers to send records to. While this set is empty, plugins need not write records."""
 
     def write(self, topic: str, records: frozenset[bytes]) -> None:
         """Replace this node's records of a topic."""

@@ -1,4 +1,4 @@
-"""The places of values in a configuration, and their problems."""
+"""The locations of values in a configuration (file, line and path), and the problems reported at them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Types that say what the value of a key is for. The core then checks every such key, of any plugin.
 
-Each is a plain `str`, `Path` or address for the plugin and for type checkers.
+Each is a plain `str`, `Path` or address for the plugin and for type checkers. A key of the type `Path` needs no
+annotation: it names a file or a directory that the daemon reads.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ class Role(enum.Enum):
     GROUP = enum.auto()
     VIRTUAL_ADDRESS = enum.auto()
     SERVED_NAME = enum.auto()
+    INPUT_FILE = enum.auto()
+    OUTPUT_FILE = enum.auto()
     CA_FILE = enum.auto()
     SERVER_CERTIFICATE = enum.auto()
     CLIENT_CERTIFICATE = enum.auto()
@@ -49,6 +52,9 @@ VirtualAddress = Annotated[IPAddress, Role.VIRTUAL_ADDRESS]
 
 #: A host name that clients ask for. If the same section has server certificates, one of them has to be valid for it.
 ServedName = Annotated[str, Role.SERVED_NAME]
+
+#: A file that the daemon writes; `kubevip check` warns if the systemd unit does not allow that.
+OutputFile = Annotated[Path, Role.OUTPUT_FILE]
 
 #: A PEM file with trusted CAs; the core reports it if all of them expire.
 CaFile = Annotated[Path, Role.CA_FILE]

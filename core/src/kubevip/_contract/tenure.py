@@ -25,9 +25,10 @@ _PLANNED_KINDS = frozenset(("first", "moved", "upgraded", "preferred", "balanced
 class Cause:
     """Why this node leads: `why` is a few words for people ("n3 is silent"), `kind` one of `KINDS` for programs.
 
-    `silent_since` and `stood_at` are readings of `anyio.current_time()`: when the leader before was last heard or said
-    goodbye, and when this node stood; None where there was none or it is not known. `may_be_fault`: the election cannot
-    distinguish this cause from a fault, such as a stop from a crash.
+    `silent_since` and `stood_at` are values of `anyio.current_time()`. The first is when the previous leader was last
+    heard or sent its goodbye, and the second is when this node became a candidate. Each is None if it is unknown or
+    there was no such moment. `may_be_fault` means that the election cannot distinguish this cause from a fault, such as
+    a stop from a crash.
     """
 
     KINDS: ClassVar[tuple[str, ...]] = (
@@ -81,9 +82,10 @@ class Lease:
         return self._valid_until - current_time()
 
     def renew(self, valid_until: float) -> bool:
-        """Move the end, and call the followers. Return False if the lease is over: then make a new lease and terms.
+        """Set a new expiry time, and call the followers; return False if the lease has already expired.
 
-        Work that depends on a lease may have seen that it ran out, and would not begin again.
+        An expired lease cannot be renewed, because work that depends on it may have stopped and would not start again.
+        The election must then create a new lease and new terms.
         """
         now = current_time()
         if self._valid_until <= now:
@@ -94,9 +96,10 @@ class Lease:
         return True
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
-        """Call `moved(valid_until)` whenever the end moves, in the event-loop thread; return how to stop.
+        """Call `moved(valid_until)` in the event-loop thread when the end moves; return a function to unsubscribe.
 
-        `moved` must not block or raise. It is for holders of a kernel lease, who pass the news to a thread.
+        `moved` must not block or raise. Code that keeps a lease in the kernel uses this to pass each change to its
+        thread.
         """
         self._followers.append(moved)
         return partial(_remove, self._followers, moved)
@@ -125,10 +128,11 @@ class Lease:
 
 
 class Tenure:
-    """One leadership of one group, shared by the addresses and agents that it guards; plugins only read it.
+    """One uninterrupted period in which this node leads a group. Plugins only read it.
 
-    It ends by itself at `valid_until`. Ask `remaining_seconds > 0` right before anything that touches the wire or the
-    kernel for an address: a process that was frozen and thawed runs on for a moment before its cancellation arrives.
+    The group's addresses and agents share the tenure, which ends by itself at `valid_until`. Check `remaining_seconds >
+    0` right before you send a frame or change the kernel's state for an address, because a frozen process that resumes
+    runs for a moment before it is cancelled.
 
     :param lease: the lease that the tenure depends on; None: it has a lease of its own.
     """
@@ -144,10 +148,14 @@ class Tenure:
         needs_probes: bool = False,
         vacant_until: float = -math.inf,
     ) -> None:
-        self._group, self._term, self._cause, self._needs_probes = group, term, cause, needs_probes
+        self._group = group
+        self._term = term
+        self._cause = cause
+        self._needs_probes = needs_probes
         self._vacant_until = vacant_until
-        self._lease, self._has_own_lease = lease or Lease(valid_until), lease is None
-        self._ends_at = math.inf  # when it ends although its lease goes on
+        self._lease = lease or Lease(valid_until)
+        self._has_own_lease = lease is None
+        self._ends_at = math.inf  # when it ends although its lease continues
         self._began_at = current_time()
         self._followers: list[Callable[[float], None]] = []
         self._end_followers: list[Callable[[], None]] = []
@@ -228,9 +236,12 @@ class Tenure:
         return self.valid_until - current_time()
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
-        """Call `moved(valid_until)` at each renewal and once at the end, in the event-loop thread; return how to stop.
+        """Call `moved(valid_until)` at each renewal and once at the end.
 
-        `moved` must not block or raise. It is for holders of a kernel lease, who pass the news to a thread.
+        The calls come from the event-loop thread. Returns a function to unsubscribe.
+
+        `moved` must not block or raise. Code that keeps a lease in the kernel uses this to pass each change to its
+        thread.
         """
         if self._stop_following is None:
             self._stop_following = self._lease.follow(self._notify_followers)
@@ -238,19 +249,23 @@ class Tenure:
         return partial(self._unfollow, moved)
 
     def follow_end(self, ended: Callable[[], None]) -> Callable[[], None]:
-        """Call `ended()` when this tenure ends although its lease goes on, not for renewals; return how to stop."""
+        """Call `ended()` when this tenure ends while its lease continues; return a function to unsubscribe."""
         self._end_followers.append(ended)
         return partial(_remove, self._end_followers, ended)
 
     def follow_rank(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Call `changed()` when `rank` or `is_draining` changes, in the event-loop thread; return how to stop."""
+        """Call `changed()` when `rank` or `is_draining` changes.
+
+        The calls come from the event-loop thread. Returns a function to unsubscribe.
+        """
         self._rank_followers.append(changed)
         return partial(_remove, self._rank_followers, changed)
 
     def _set_rank(self, rank: int | None, is_draining: bool) -> None:
         """Change the rank and call the followers; only the tenure's owner calls this."""
         if (rank, is_draining) != (self._rank, self._is_draining):
-            self._rank, self._is_draining = rank, is_draining
+            self._rank = rank
+            self._is_draining = is_draining
             for changed in tuple(self._rank_followers):
                 changed()
 

@@ -45,7 +45,7 @@ def why_unservable(balancer: LoadBalancer) -> str:
 
 
 def why_unusable_backends(backends: Iterable[Backend]) -> str:
-    """Say which of these backends no proxy could use, and why; "" if all can be used."""
+    """Return why no proxy could use one of these backends; "" if all are usable."""
     for backend in backends:
         if not _is_host(backend.address):
             return f"expected a backend's address or host name as text, got {backend.address!r:.60}"
@@ -56,8 +56,8 @@ def why_unusable_backends(backends: Iterable[Backend]) -> str:
     return ""
 
 
-def _is_integer(value: object, least: int, most: int) -> bool:
-    return isinstance(value, int) and least <= value <= most
+def _is_integer(value: object, minimum: int, maximum: int) -> bool:
+    return isinstance(value, int) and minimum <= value <= maximum
 
 
 def _is_duration(value: object) -> bool:
@@ -65,7 +65,7 @@ def _is_duration(value: object) -> bool:
 
 
 def _is_host(value: object) -> bool:
-    """Say whether the resolver would take `value`: 253 characters, in labels of 63 (RFC 1035, 2.3.4)."""
+    """Return whether the resolver would take `value`: 253 characters, in labels of 63 (RFC 1035, 2.3.4)."""
     if not isinstance(value, str) or len(value) > 254 or not value.isprintable() or " " in value:
         return False
     return all(0 < len(label) < 64 for label in value.removesuffix(".").split("."))

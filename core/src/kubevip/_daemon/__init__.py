@@ -1,1 +1,1 @@
-"""One process: start and stop, its parent, control socket, log, real-time scheduling."""
+"""The daemon's process: start and stop, the link to the keeper, control socket, log and real-time scheduling."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, move_on_after, to_thread
 
-from kubevip._contract.drained import MOST_BACKENDS, DrainedBackends
+from kubevip._contract.drained import MAX_BACKENDS, DrainedBackends
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.errors import ControlError
 from kubevip.status import list_some
@@ -22,24 +22,27 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.backend")
 
-#: A command waits so long for the disk.
+#: A command waits this long for the disk.
 SAVE_SECONDS = 2.0
 
-MOST_NAMED = 8
+MAX_NAMED = 8
 
 
 class BackendDrain:
     """The drained backends of this node, as they were saved last; `run` saves each change."""
 
     def __init__(self, state_dir: Path) -> None:
-        self.drained, self._path = DrainedBackends(), state_dir / "drained-backends.json"
+        self.drained = DrainedBackends()
+        self._path = state_dir / "drained-backends.json"
         with suppress(OSError):  # none was ever drained; else the other nodes know
             self.drained.merge(self._path.read_text(errors="replace"))
         self._saved = Latest(self.drained.text.value)
 
     async def run(self) -> None:
         """Log and save every change, whichever node made it, until cancelled."""
-        text, names, limiter = self._saved.value, frozenset[str](), CapacityLimiter(1)
+        text = self._saved.value
+        names = frozenset[str]()
+        limiter = CapacityLimiter(1)
         while True:
             for verb, changed in (("drained", self.drained.names - names), ("enabled", names - self.drained.names)):
                 if changed:
@@ -65,18 +68,18 @@ class BackendDrain:
         found = {it for it in known if name in (it, it.rpartition(":")[0], it.rpartition(":")[0].strip("[]"))}
         if not found:
             raise ControlError(f"there is no backend {name[:80]!r} (backends: {_list(known) or 'none'})")
-        if is_drained and len(self.drained.names | found) > MOST_BACKENDS:
-            raise ControlError(f"at most {MOST_BACKENDS} backends can be drained: give others `weight: 0` in the file")
+        if is_drained and len(self.drained.names | found) > MAX_BACKENDS:
+            raise ControlError(f"at most {MAX_BACKENDS} backends can be drained: give others `weight: 0` in the file")
         self.drained.change(found, is_drained=is_drained)
         with move_on_after(SAVE_SECONDS) as saving:
             await self._saved.wait_until(lambda text: text == self.drained.text.value)
-        said = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
+        sentences = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
         if not self.drained.is_shared:
-            said.append("No election passes this on: run the command on every node that may hold the address")
+            sentences.append("No election passes this on: run the command on every node that may hold the address")
         if saving.cancelled_caught:
-            said.append(f"{self._path} could not be written: this node may forget it at a restart")
-        return ". ".join(said)
+            sentences.append(f"{self._path} could not be written: this node may forget it at a restart")
+        return ". ".join(sentences)
 
 
 def _list(names: Collection[str]) -> str:
-    return list_some(sorted(names), MOST_NAMED)
+    return list_some(sorted(names), MAX_NAMED)

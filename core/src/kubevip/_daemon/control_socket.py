@@ -1,11 +1,11 @@
-"""The server of the control socket: one JSON line a request, one JSON line an answer.
+"""The server of the control socket. Each request and each response is one line of JSON.
 
     {"target": {"kind": "election", "name": "raft"}, "verb": "add", "args": {...}}    target: null or absent = the core
     {..., "user": "alice"}    optional: the person behind the client, for the log
     {"result": ...} or {"error": "text for people"}
 
-Root and the daemon's own user may speak; the kernel names the client's user. All resources of a client are bounded: the
-line, the connections, the time.
+Only root and the daemon's own user may send requests; the kernel reports the client's user. The length of a request,
+the number of connections and the time of each step are limited.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
 CONNECTION_LIMIT = 64  # each program that follows a group keeps one busy
 BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
-IDLE_SECONDS = 10.0  # a connected client has so long to send its request, and to read the answer
+IDLE_SECONDS = 10.0  # a connected client has this long to send its request, and to read the answer
 ANSWER_SECONDS = 60.0  # the longest that a request may take
-EXHAUSTED_SECONDS = 0.25  # pause after an accept that failed for want of descriptors or memory
+EXHAUSTED_SECONDS = 0.25  # pause after an accept that failed for lack of descriptors or memory
 MAX_USER_LENGTH = 80
 
 _ROWS_AT_ONCE = 20
@@ -69,7 +69,8 @@ def parse_request(line: bytes, uid: int = 0) -> Request:
         message = decode(line)
     except LineError as exc:
         raise ControlError(f"the request is refused: {exc}") from exc
-    verb, given = message.get("verb"), message.get("args")
+    verb = message.get("verb")
+    given = message.get("args")
     if not isinstance(verb, str) or not verb:
         raise ControlError("the request is refused: it has no verb")
     if given is not None and not isinstance(given, dict):
@@ -96,13 +97,14 @@ async def serve(
 ) -> AsyncGenerator[None]:
     """Serve the control socket at `path` while the body runs; requests of different clients side by side.
 
-    Entered = clients can connect. Left = no request is being answered, and the file is gone, also when cancelled.
+    Clients can connect as soon as the context is entered. On exit, even after a cancellation, all requests have ended
+    and the socket file is removed.
 
     :param answer: returns JSON-compatible values; a KubevipError that it raises is the client's answer; any other
         exception is logged and answered with "internal error".
     :raises ControlError: when the socket cannot be opened, or another daemon answers at it.
     """
-    with _bound(path) as listening:
+    with _open_listener(path) as listening:
         identity = _identity(path)
         try:
             async with create_task_group() as tg:
@@ -113,11 +115,11 @@ async def serve(
             _remove_own(path, identity)
 
 
-def _bound(path: Path) -> socket.socket:
+def _open_listener(path: Path) -> socket.socket:
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listening.setblocking(False)
     try:
-        with suppress(OSError):  # before bind: the file never has a wider mode. Linux only; the folder is private
+        with suppress(OSError):  # before bind: the file never has a wider mode. Linux only; the directory is private
             os.fchmod(listening.fileno(), 0o600)
         with reachable(path) as address:
             _remove_stale(path, address)
@@ -173,7 +175,7 @@ async def _accept(
     async def serve_one(connection: socket.socket) -> None:
         try:
             with connection:
-                await _converse(connection, answer, idle_seconds, answer_seconds)
+                await _serve_client(connection, answer, idle_seconds, answer_seconds)
         finally:
             limiter.release_on_behalf_of(connection)
 
@@ -197,7 +199,7 @@ async def _accept(
             tg.start_soon(serve_one, connection)
 
 
-async def _converse(
+async def _serve_client(
     connection: socket.socket,
     answer: Callable[[Request], Awaitable[object]],
     idle_seconds: float,
@@ -223,12 +225,12 @@ async def _converse(
                 await _send(connection, {"error": f"the request is refused: {exc}"}, idle_seconds)
                 return
             for line in requests:
-                await _send(connection, await _answered(line, uid, answer, answer_seconds), idle_seconds)
-    except (TimeoutError, OSError):  # the client's own loss
+                await _send(connection, await _handle_request(line, uid, answer, answer_seconds), idle_seconds)
+    except (TimeoutError, OSError):  # only this client is affected
         return
 
 
-async def _answered(
+async def _handle_request(
     line: bytes, uid: int, answer: Callable[[Request], Awaitable[object]], answer_seconds: float
 ) -> dict[str, object]:
     try:

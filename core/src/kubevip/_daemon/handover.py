@@ -49,13 +49,16 @@ FORMATS = (FORMAT, 2)
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
 #: How long the rehearsal of the new version may take, and the time that its start gets for each second of that.
-TRIAL_SECONDS, SECONDS_PER_TRIAL = 40.0, 5.0
+TRIAL_SECONDS = 40.0
+SECONDS_PER_TRIAL = 5.0
 #: The least and the most time for which addresses stay up without this process. A node that loses its power then is
 #: replaced later.
-LEAST_SECONDS, MOST_SECONDS = 8.0, 40.0
+LEAST_SECONDS = 8.0
+MOST_SECONDS = 40.0
 
 #: How long a service may be busy in the last moment, and how often it is asked again.
-BUSY_SECONDS, POLL_SECONDS = 1.0, 0.01
+BUSY_SECONDS = 1.0
+POLL_SECONDS = 0.01
 
 #: The key of the core's own handover, as if the core were a service.
 CORE = ("core", "node")

@@ -1,8 +1,8 @@
-"""Waits until this machine is one of the configured members, where its address comes late.
+"""Waits until this machine has the address of a configured member, which determines the node's name.
 
-A slow DHCP server, a cable that is plugged in later and a bond that needs seconds are no reason to give up. Meanwhile
-the log and `kubevip status` name the missing address, and the node follows changes of the file: the mistake may be
-there.
+The address may appear late because of a slow DHCP server, an unplugged cable or a bond that needs some seconds. While
+the node waits, the log and `kubevip status` name the missing address. The node also reloads the configuration when it
+changes, because the mistake may be there.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, move_on_after
 
-from kubevip._config.judgement import judge
 from kubevip._config.loading import load, node_name
+from kubevip._config.validation import validate
 from kubevip._contract.snapshot import ServiceStatus, Snapshot
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.keeper import Command
@@ -33,12 +33,16 @@ POLL_SECONDS = 1.0
 
 
 class Identification:
-    """Looks once a second whether this machine is a member now."""
+    """Checks once a second whether this machine has become a member."""
 
     def __init__(self, options: Options, registry: PluginRegistry, loaded: Loaded) -> None:
-        self._options, self._registry, self._loaded = options, registry, loaded
-        self._asked, self._is_stopped, self._missing = Event(), False, ""
-        self._seen = self._look_at_file()
+        self._options = options
+        self._registry = registry
+        self._loaded = loaded
+        self._command_received = Event()
+        self._is_stopped = False
+        self._missing = ""
+        self._seen = self._stat_file()
 
     async def wait(self) -> tuple[Options, Loaded] | None:
         """Return the options with the name of this node, and the configuration that has it; None when asked to stop."""
@@ -55,7 +59,7 @@ class Identification:
                     logger.info("this machine is member %s now", name)
                     return self._options._replace(node=name), self._loaded
                 with move_on_after(POLL_SECONDS):
-                    await self._asked.wait()
+                    await self._command_received.wait()
                 self._follow_file()
         return None
 
@@ -69,9 +73,9 @@ class Identification:
         self._is_stopped = self._is_stopped or command is Command.STOP
         if command is Command.RELOAD:
             self._seen = None
-        self._asked.set()
+        self._command_received.set()
 
-    def _look_at_file(self) -> tuple[int, int, int] | None:
+    def _stat_file(self) -> tuple[int, int, int] | None:
         try:
             found = self._options.config.stat() if self._options.config is not None else None
         except OSError:
@@ -80,13 +84,14 @@ class Identification:
 
     def _follow_file(self) -> None:
         """Read the configuration again where it changed; a refused configuration changes nothing."""
-        self._asked = Event()
-        if (seen := self._look_at_file()) == self._seen or seen is None:
+        self._command_received = Event()
+        seen = self._stat_file()
+        if seen is None or seen == self._seen:
             return
         self._seen = seen
         try:
             loaded = load(self._options, self._registry)
-            errors = judge((loaded.base,), loaded.file, self._registry).errors
+            errors = validate((loaded.base,), loaded.file, self._registry).errors
         except ConfigError as error:
             errors = error.problems
         else:

@@ -1,9 +1,9 @@
-"""The control process's end of the pipes to its keeper.
+"""The control process's end of the pipes to the keeper, the parent process that cleans up after a crash.
 
-A will has left this process when `will` returns, so it survives any death of this process. If the keeper is stuck with
-a full pipe, messages wait here, and the keeper can see that some do. If this process dies before they are sent, the
-keeper makes no notice on its behalf, as it may lack a clean-up that comes first. The keeper's messages, and its death,
-arrive as commands.
+A cleanup action is in the pipe when `will` returns, so it survives a crash of this process. If the keeper is stuck and
+the pipe is full, messages are queued here, and a second pipe shows the keeper that messages are pending. If this
+process dies with pending messages, the keeper does not notify the peers, because it may lack a cleanup action that must
+run first. The keeper's messages, and its death, are passed on as a `Command`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.keeper")
 
-#: How often the event loop sends the keeper a sign of life.
+#: How often the event loop sends a heartbeat to the keeper.
 ALIVE_SECONDS = 2.0
 
 
@@ -93,9 +93,12 @@ class KeeperLink:
         :param kept: passes descriptors to the keeper; None: the keeper's version cannot hold any.
         :param lock_fd: the descriptor that holds the lock of the state directory; stays open.
         """
-        self._kept, self._lock_fd = kept, lock_fd
+        self._kept = kept
+        self._lock_fd = lock_fd
         self.incarnation = incarnation
-        self._read_fd, self._write_fd, self._owed_fds = read_fd, write_fd, owed_fds
+        self._read_fd = read_fd
+        self._write_fd = write_fd
+        self._owed_fds = owed_fds
         for fd in self._fds:
             os.set_inheritable(fd, False)
             os.set_blocking(fd, False)
@@ -132,7 +135,7 @@ class KeeperLink:
         """
         if self._unsent or self._waiting:
             raise BlockingIOError("the keeper is busy")
-        self._say_alive(protocol.START_HANG_SECONDS)  # the successor has to start
+        self._send_heartbeat(protocol.START_HANG_SECONDS)  # the successor has to start
         fds = [self._read_fd, self._write_fd, *self._owed_fds]
         variables = {
             protocol.KEEPER_VARIABLE: ",".join(map(str, fds)),
@@ -163,7 +166,7 @@ class KeeperLink:
             async with create_task_group() as tg:
                 tg.start_soon(self._read_commands, obey)
                 tg.start_soon(self._send_waiting)
-                tg.start_soon(self._keep_saying_alive)
+                tg.start_soon(self._send_heartbeats)
                 yield
                 tg.cancel_scope.cancel()
         finally:
@@ -179,34 +182,34 @@ class KeeperLink:
         self._send_message("ready", {**protocol.READY, "alive": self._hang_seconds})
 
     def renew(self, program: str) -> None:
-        """Ask the keeper to become the keeper of this version, which the interpreter `program` has."""
+        """Ask the keeper to upgrade itself to the version that the interpreter `program` has installed."""
         self._send_message("renew", {"renew": program})
 
     def show(self, line: str) -> None:
         """Give the service manager a line of at most 300 characters to show, unless the pipe is full."""
         if not self._unsent:
-            self._write(encode({"status": line}))  # so short a line goes whole or not at all (pipe(7))
+            self._write(encode({"status": line}))  # a short write is atomic (pipe(7))
 
     def will(self, order: int, function: str, payload: bytes | None) -> None:
-        """Leave a last will, replace it, or (None) withdraw it; see `kubevip_keeper._wills`. Never blocks.
+        """Register, replace or (with None) remove a cleanup action; see `kubevip_keeper._wills`. Never blocks.
 
         :raises ValueError: when `function` is not "package.module:function", or `payload` exceeds 512 KiB.
         """
         self._send_message((order, function), protocol.will_message(order, function, payload))
 
     def keep_open(self, fd: int) -> Callable[[], None]:
-        """Let the keeper hold a descriptor, too, until the last wills are carried out; see `Host.keep_open`."""
+        """Let the keeper hold a descriptor, too, until the cleanup actions are carried out; see `Host.keep_open`."""
         return self._kept.keep(fd) if self._kept is not None else lambda: None
 
-    async def _keep_saying_alive(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             await sleep(ALIVE_SECONDS)
-            self._say_alive(self._hang_seconds)
+            self._send_heartbeat(self._hang_seconds)
 
-    def _say_alive(self, next_within_seconds: int) -> None:
-        """Give a sign of life, unless the pipe is full: the keeper will read that as soon as it runs again."""
+    def _send_heartbeat(self, next_within_seconds: int) -> None:
+        """Send a heartbeat, unless the pipe is full: the keeper will then find unread messages when it resumes."""
         if not self._unsent:
-            self._write(encode({"alive": next_within_seconds}))  # so short a line goes whole or not at all (pipe(7))
+            self._write(encode({"alive": next_within_seconds}))  # a short write is atomic (pipe(7))
 
     def _send_message(self, subject: object, message: Mapping[str, object]) -> None:
         line = encode(message)

@@ -1,9 +1,10 @@
-"""Descriptors that the keeper has as well, so that this process can die fast.
+"""Lets the keeper hold copies of some descriptors, so that a crash of this process is reported sooner.
 
-A process is reaped when the kernel has released all files that it alone had open, and only then may the keeper report
-its death. Releasing a raw socket or a socket of nf_tables takes tens of milliseconds. So a copy of each is on its way
-through a socket to the keeper, which holds the other end, never takes anything out of it, and closes it when the last
-wills are carried out. This process has that end as well: it takes descriptors back by reading them from it.
+A process is reaped only after the kernel has released all files that no other process has open, and only then may the
+keeper report its death. Releasing a raw socket or an nf_tables socket takes tens of milliseconds. This process
+therefore sends a copy of each such descriptor into a Unix socket (SCM_RIGHTS). The keeper holds the receiving end,
+never reads from it, and closes it after the cleanup actions. This process has the receiving end, too, and takes
+descriptors back by reading from it.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.keeper")
 
-#: At most so many descriptors travel together (SCM_MAX_FD of net/scm.h); the rest is released as slowly as ever.
-MOST_KEPT = 253
+#: The kernel's limit of descriptors in one message (net/scm.h). Further descriptors are not kept.
+SCM_MAX_FD = 253
 
 
 class KeptDescriptors:
@@ -27,7 +28,8 @@ class KeptDescriptors:
 
     def __init__(self, sending_fd: int, held_fd: int) -> None:
         """Take over both ends of a pair of stream sockets, of which the keeper has a copy of the held one."""
-        self._sending, self._held = socket.socket(fileno=sending_fd), socket.socket(fileno=held_fd)
+        self._sending = socket.socket(fileno=sending_fd)
+        self._held = socket.socket(fileno=held_fd)
         for end in (self._sending, self._held):
             end.setblocking(False)
         self._fds: dict[object, int] = {}
@@ -50,20 +52,20 @@ class KeptDescriptors:
         return let_go
 
     def close(self) -> None:
-        """Close this process's ends; the keeper goes on holding its copies."""
+        """Close this process's ends; the keeper continues holding its copies."""
         self._sending.close()
         self._held.close()
 
     def _send(self) -> None:
         """Take the unread message back, and send all kept descriptors as one message."""
         try:
-            while fds := socket.recv_fds(self._held, 1, MOST_KEPT)[1]:
+            while fds := socket.recv_fds(self._held, 1, SCM_MAX_FD)[1]:
                 for fd in fds:
                     os.close(fd)
         except OSError:  # nothing more, or no keeper
             pass
         try:
-            if fds := list(self._fds.values())[:MOST_KEPT]:
+            if fds := list(self._fds.values())[:SCM_MAX_FD]:
                 socket.send_fds(self._sending, [b"\0"], fds)
         except OSError as error:
             logger.debug("descriptors cannot be held by the keeper: %s", error)

@@ -3,9 +3,9 @@
 `2026-11-22T10:15:02.123Z INFO raft leading group=api term=7`. Under the journal each line begins with its priority
 (sd-daemon(3)). Text from peers and files may be part of a message, so control characters are written escaped.
 
-One thread writes the lines, so neither the event loop nor a stop of the process waits for a pager, a hung log collector
-or a full disk. It begins a moment after the first record: a line costs about as much as adding an address, and a
-takeover logs a dozen. Warnings are written at once, with all waiting records.
+A separate thread writes the lines, so that a pager, a hung log collector or a full disk blocks neither the event loop
+nor a stop. The thread starts writing a moment after the first record, because a line costs about as much as adding an
+address, and a failover logs a dozen lines. A warning is written at once, together with all queued records.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ from kubevip_keeper._output.log import PRIORITIES, STDERR, is_journal, time_stam
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-#: For so long records may wait; a takeover is over by then.
+#: For this long records may wait; a failover is over by then.
 DEFER_SECONDS = 0.02
 
-#: With so many waiting records they are written at once; with so many, new records are dropped.
-MANY_WAITING, MOST_WAITING = 1000, 10_000
+#: A queue of MANY_WAITING records is written at once. Beyond MAX_WAITING records, new records are dropped.
+MANY_WAITING = 1000
+MAX_WAITING = 10_000
 
 #: How long the end of the process may be delayed for waiting records.
 CLOSE_SECONDS = 0.5
@@ -41,9 +42,10 @@ class LogThread(logging.Handler):
     When the queue is full, new records are dropped, and their count is logged in their place.
     """
 
-    def __init__(self, fd: int = STDERR, most_waiting: int = MOST_WAITING) -> None:
+    def __init__(self, fd: int = STDERR, max_waiting: int = MAX_WAITING) -> None:
         super().__init__()
-        self._fd, self._most_waiting = fd, most_waiting
+        self._fd = fd
+        self._max_waiting = max_waiting
         self._changed = threading.Condition()  # guards the fields below
         self._waiting: list[logging.LogRecord | str] = []
         self._lost = 0
@@ -63,7 +65,7 @@ class LogThread(logging.Handler):
     def put(self, piece: logging.LogRecord | str, *, is_urgent: bool) -> None:
         """Write a record or text, soon or at once; drop it when the queue is full."""
         with self._changed:
-            if len(self._waiting) >= self._most_waiting:
+            if len(self._waiting) >= self._max_waiting:
                 self._lost += 1
                 return
             self._waiting.append(piece)
@@ -85,9 +87,12 @@ class LogThread(logging.Handler):
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._waiting)
                 self._changed.wait_for(lambda: self._is_urgent, DEFER_SECONDS)
-                pieces, self._waiting = self._waiting, []
-                lost, self._lost = self._lost, 0
-                self._is_urgent, self._is_writing = False, True
+                pieces = self._waiting
+                self._waiting = []
+                lost = self._lost
+                self._lost = 0
+                self._is_urgent = False
+                self._is_writing = True
             if lost:
                 message = "%d lines were lost: nobody read them"
                 pieces.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, message, (lost,), None))
@@ -151,7 +156,7 @@ def configure_logging(level: str, form: str, environment: Mapping[str, str]) -> 
     logging.getLogger("kubevip").setLevel(level.upper())
     logging.captureWarnings(True)
     # No line shows a record's place in the source or its process, and finding them takes much of a record's time, in
-    # the midst of a takeover (logging HOWTO, "Optimization").
+    # the midst of a failover (logging HOWTO, "Optimization").
     logging._srcfile = None
     logging.logProcesses = logging.logMultiprocessing = False
     return handler

@@ -1,4 +1,4 @@
-"""Wires the rooms of the core into one process: start, run, two-phase stop."""
+"""Connects the parts of the core into one process, which starts, runs, and stops in two phases."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any
 import anyio
 from anyio import CapacityLimiter, Event, create_task_group, move_on_after
 
-from kubevip._config.judgement import judge
 from kubevip._config.last_good import LastGood
 from kubevip._config.loading import FILE_SOURCE, load, load_plugins, node_name
 from kubevip._config.sources import Sources
-from kubevip._config.survey import ChangeJudge
+from kubevip._config.survey import ChangeValidator
+from kubevip._config.validation import validate
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health
@@ -39,17 +39,17 @@ from kubevip._daemon.handover import FORMATS, read_handed_over
 from kubevip._daemon.identity import Identification
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
-from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
-from kubevip._daemon.scheduling.large_start import ease_large_start
+from kubevip._daemon.scheduling.garbage import GarbageCollection, without_garbage_collection
+from kubevip._daemon.scheduling.large_start import relax_during_large_start
 from kubevip._daemon.scheduling.realtime import RealTime
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
-from kubevip._daemon.status_line import keep_showing
+from kubevip._daemon.status_line import update_status_line
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._plugins.machine import read_machine
 from kubevip._plugins.parts import find_parts_of_other_releases
 from kubevip._runtime.context import Context, Observers
-from kubevip._runtime.leadership.fitness import EVERYTHING
+from kubevip._runtime.leadership.fitness import TOTAL_LOSS
 from kubevip._runtime.listener import SETTLE_SECONDS
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore
@@ -68,16 +68,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: A stop that takes longer is cut by the kernel: even if a task hangs, the fence acts, and the lock of the state
-#: directory is free for a successor. The keeper waits less, so this is for a process whose keeper is gone or did
-#: not ask.
+#: SIGALRM ends a stop that takes longer than this. Even if a task hangs, the fence then silences the addresses, and the
+#: lock of the state directory is freed. The keeper's timeout is shorter, so this limit applies only if the keeper is
+#: gone or did not request the stop.
 HARD_STOP_SECONDS = 12
 
-#: After an upgrade the sources have so long to publish again, before this node's groups move away.
+#: After an upgrade the sources have this long to publish again, before this node's groups move away.
 UPGRADE_READ_SECONDS = 30.0
 
-#: How long a thread may keep another from running Python. Python's own 5 ms would be added to a takeover wherever the
-#: event loop hands work to a thread (a kernel lease, a vote that is synced) while it is busy itself.
+#: How long a thread may hold the GIL while another thread waits. Python's default of 5 ms would lengthen a failover
+#: each time the busy event loop passes work to a thread, such as renewing the kernel's lease or syncing a vote.
 SWITCH_SECONDS = 0.0005
 
 #: The niceness of a stopping process that holds no address any more.
@@ -87,11 +87,11 @@ STOPPING_NICENESS = 10
 def run(options: Options) -> int:
     """Run a node until it is asked to stop; return the exit status.
 
-    0 after a stop; 78 when a service is refused for good, 77 when the machine denies it a permission.
+    0 after a stop; 78 when a service is refused permanently, 77 when the machine denies it a permission.
 
     :raises KubevipError: when the node cannot start; the message is for people.
     """
-    with without_collection():
+    with without_garbage_collection():
         registry = load_plugins(options)
         loaded = LastGood(options, registry).choose()
     if others := ", ".join(find_parts_of_other_releases()):
@@ -135,9 +135,11 @@ async def _run(options: Options, registry: PluginRegistry, loaded: Loaded, link:
         except UnknownNodeError:
             current = Identification(options, registry, loaded)
         if isinstance(current, Identification):
-            if (found := await current.wait()) is None:
+            found = await current.wait()
+            if found is None:
                 return 0
-            current = _Node(found[0], registry, found[1], link)
+            options, loaded = found
+            current = _Node(options, registry, loaded, link)
         return await current.run()
 
 
@@ -145,11 +147,13 @@ class _Node:
     """One running node."""
 
     def __init__(self, options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper) -> None:
-        self._options, self._link, self._last_good = options, link, LastGood(options, registry)
-        judged = judge((loaded.base,), loaded.file, registry)
-        if judged.errors:
-            raise ConfigError(judged.errors)
-        first = judged.resolved
+        self._options = options
+        self._link = link
+        self._last_good = LastGood(options, registry)
+        validation = validate((loaded.base,), loaded.file, registry)
+        if validation.errors:
+            raise ConfigError(validation.errors)
+        first = validation.resolved
         self._name = node_name(options, node_name=first.node_name, members=first.members, machine=read_machine())
         for warning in loaded.file.problems:
             logger.warning("%s", warning)
@@ -162,7 +166,7 @@ class _Node:
             registry,
             status=self._store.published,
             report=self._store.report_configuration,
-            judge_text=ChangeJudge(options=options, registry=registry, node=self._name),
+            validate_text=ChangeValidator(options=options, registry=registry, node=self._name),
             loaded=files,
             resolved=first,
             backends_file=options.state_dir / "given-backends.json",
@@ -192,8 +196,9 @@ class _Node:
         handed_over = read_handed_over(os.environ)
         self._is_upgraded = bool(handed_over)
         context = Context(store=self._store, observers=self._observers, rng=rng, handed_over=handed_over)
-        self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
-        self._started, self._stopping = Event(), Event()
+        self._reconciler = Reconciler(host, context, inside=self._function_while_open, released=self._lower_priority)
+        self._started = Event()
+        self._stopping = Event()
         self._upgrades = Upgrades(self._reconciler, context, link, self._stopping, self._real_time.pause)
         self._status_code = 0
         self._is_large = len(first.vips) > MANY
@@ -212,7 +217,7 @@ class _Node:
             create_task_group() as tg,
         ):
             if self._is_large:
-                tg.start_soon(ease_large_start, self._real_time, self._started)
+                tg.start_soon(relax_during_large_start, self._real_time, self._started)
             tg.start_soon(self._store.run)
             tg.start_soon(self._merge)
             tg.start_soon(self._backend_drain.run)
@@ -222,12 +227,12 @@ class _Node:
             tg.start_soon(self._watch_certificates)
             tg.start_soon(watch_pauses, self._observers)
             tg.start_soon(watch_members, self._reconciler, self._observers)
-            tg.start_soon(self._count_unread_sources)
-            tg.start_soon(self._garbage.keep_settling)
+            tg.start_soon(self._report_unread_sources)
+            tg.start_soon(self._garbage.collect_periodically)
             tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
             tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
             if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
-                tg.start_soon(keep_showing, self._store.published, self._status_from_thread, self._link.show)
+                tg.start_soon(update_status_line, self._store.published, self._status_from_thread, self._link.show)
             logger.info("started node=%s instance=%s", self._name, self._options.instance)
             await self._upgrades.go_on()  # a stop waits: only the holder of an address can give it away
             await self._stopping.wait()
@@ -249,19 +254,20 @@ class _Node:
         await self._started.wait()
         await supervise("check of certificates", self._certificates.run, failed=lambda error: None, rng=self._rng)
 
-    async def _count_unread_sources(self) -> None:
+    async def _report_unread_sources(self) -> None:
         """Make this node the last choice while a source has not published: it may lack any listener."""
-        unread, seen = self._sources.unread, None
+        unread = self._sources.unread
+        seen = None
         with move_on_after(UPGRADE_READ_SECONDS if self._is_upgraded else 0):
             await unread.wait_until(lambda names: not names)
         while True:
             seen = await unread.wait_for_change(seen)
             reason = f"{', '.join(sorted(seen))} has published nothing yet"
-            health = Health(reason=reason, shortfall=EVERYTHING, settle_seconds=SETTLE_SECONDS)
+            health = Health(reason=reason, shortfall=TOTAL_LOSS, settle_seconds=SETTLE_SECONDS)
             self._reconciler.report_for_all("sources", health if seen else Health())
 
     async def _watch_start(self) -> None:
-        """Report readiness when each service was tried once; stop the node when a service is refused for good."""
+        """Report readiness when each service was tried once; stop the node when a service is refused permanently."""
         await self._sources.has_published.wait()
         while (refusal := await self._wait_for_services()) is not None:
             what, error = refusal
@@ -275,7 +281,7 @@ class _Node:
         self._link.ready()
 
     async def _wait_for_services(self) -> tuple[str, BaseException] | None:
-        """Wait until each service was tried once; return the first that is refused for good, and why."""
+        """Wait until each service was tried once; return the first that is refused permanently, and why."""
         await self._reconciler.applied.wait_until(lambda applied: applied is self._sources.wanted.value)
         for kind, name, task in tuple(self._reconciler.services()):
             await task.settled.wait()
@@ -293,7 +299,7 @@ class _Node:
         await self._sources.wanted.wait_for_change(before)
         return True
 
-    def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
+    def _function_while_open(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
         """Return the function that a service runs while it is open; None for a service that only waits."""
         if kind is Kind.SOURCE:
             return lambda source: self._sources.follow(name, source)
@@ -334,8 +340,8 @@ class _Node:
             certificates=self._certificates.rows,
         )
 
-    def _step_back(self) -> None:
-        """Leave the processors to a node that takes over on this machine: the rest of the stop can wait."""
+    def _lower_priority(self) -> None:
+        """Lower this process's priority for the rest of the stop, because the next holder may run on this machine."""
         self._real_time.end()
         with suppress(OSError, AttributeError):  # refused by the machine, or not Unix
             os.nice(STOPPING_NICENESS)

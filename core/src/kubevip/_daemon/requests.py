@@ -28,16 +28,16 @@ if TYPE_CHECKING:
 #: How long the addresses of a moved group may take to answer; within the time of one request.
 ANSWER_SECONDS = 40.0
 
-#: For addresses that this node cannot see, the group has to stay with its new holder for so long.
+#: If this node cannot probe the addresses, a move counts as done when the new holder has kept the group this long.
 UNSEEN_SECONDS = 3.0
 
-#: So long this node may still know the previous holder.
+#: How long after a move this node may still report the previous holder.
 STALE_HOLDER_SECONDS = 1.0
 
 #: How long a reload waits for the edit to be carried out, so that it can name the interruptions.
 APPLY_SECONDS = 5.0
 
-#: The pause before each look. The first one leaves the processor to the takeover.
+#: The pause before each poll. The first pause leaves the CPU to the failover.
 POLL_SECONDS = 0.05
 
 
@@ -53,8 +53,12 @@ class Requests:
         upgrades: Upgrades,
         backend_drain: BackendDrain,
     ) -> None:
-        self._reconciler, self._sources, self._store, self._status = reconciler, sources, store, status
-        self._upgrades, self._backend_drain = upgrades, backend_drain
+        self._reconciler = reconciler
+        self._sources = sources
+        self._store = store
+        self._status = status
+        self._upgrades = upgrades
+        self._backend_drain = backend_drain
 
     async def answer(self, request: Request) -> object:
         """Carry out one request.
@@ -62,29 +66,32 @@ class Requests:
         :raises ControlError: when it is refused; the message is for people.
         """
         if request.kind is not None:
-            return await self._of_service(request)
+            return await self._forward_to_service(request)
         match request.verb:
             case "status":
                 return dict(await self._status())
             case "groups":
                 return await self._groups(request.args)
             case "reload":
-                return await self._reload(wait=_truth(request.args, "wait"))
+                return await self._reload(wait=_read_flag(request.args, "wait"))
             case "upgrade":
-                return await self._upgrades.upgrade(_text(request.args, "software"), _text(request.args, "program"))
+                return await self._upgrades.upgrade(
+                    _read_text(request.args, "software"), _read_text(request.args, "program")
+                )
             case "process":
                 return self._upgrades.describe_process()
             case "move":
-                return await self._move(_text(request.args, "group"), _text(request.args, "to"))
+                return await self._move(_read_text(request.args, "group"), _read_text(request.args, "to"))
             case "drain":
-                return self._drain(undo=_truth(request.args, "undo"))
+                return self._drain(undo=_read_flag(request.args, "undo"))
             case "backend":
-                name, is_drained = _text(request.args, "name"), _truth(request.args, "drain")
+                name = _read_text(request.args, "name")
+                is_drained = _read_flag(request.args, "drain")
                 return await self._backend_drain.change(name, await self._reconciler.backends(), is_drained=is_drained)
             case verb:
                 raise ControlError(f"unknown request {verb!r}")
 
-    async def _of_service(self, request: Request) -> object:
+    async def _forward_to_service(self, request: Request) -> object:
         try:
             kind = Kind(request.kind)
         except ValueError:
@@ -97,12 +104,18 @@ class Requests:
         return await service.request(request.verb, request.args)
 
     async def _groups(self, args: Mapping[str, object]) -> object:
-        """Return all groups, or only `group`, as soon as the number of `changes` is another, or after `seconds`."""
-        store, seconds, name = self._store, args.get("seconds"), args.get("group")
+        """Return all groups, or only `group`, when the change counter differs from `changes`, or after `seconds`."""
+        store = self._store
+        seconds = args.get("seconds")
+        name = args.get("group")
         with move_on_after(min(seconds, 1.0) if isinstance(seconds, float) else 0):
             await store.changes.wait_until(lambda count: count != args.get("changes"))
-        changes, one = store.changes.value, store.groups.get(str(name))
-        groups = (await store.take_snapshot()).groups if name is None else [one()] if one else []
+        changes = store.changes.value
+        if name is None:
+            groups = (await store.take_snapshot()).groups
+        else:
+            read_status = store.groups.get(str(name))
+            groups = (read_status(),) if read_status else ()
         return {"node": store.node, "changes": changes, "groups": [asdict(it) async for it in in_turns(groups)]}
 
     async def _reload(self, *, wait: bool) -> str:
@@ -154,14 +167,18 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
     :raises ControlError: when the group leaves that node again, or an address does not answer in time.
     """
     names = {vip.name for vip in store.vips.now.values() if vip.group == group}
-    began, answering = current_time(), set[str]()
+    began = current_time()
+    answering = set[str]()
     while True:
         await sleep(POLL_SECONDS)
-        seen = _look_here(names, group, store) if to == store.node else await _ask_announcers(group, reconciler)
+        seen = (
+            _read_local_addresses(names, group, store) if to == store.node else await _ask_announcers(group, reconciler)
+        )
         answering |= {name for name, answers in seen.items() if answers}
         if names <= answering:
             return f"{group} is held by {to}"
-        seconds, silent = current_time() - began, ", ".join(sorted(seen.keys() - answering)[:3])
+        seconds = current_time() - began
+        silent = ", ".join(sorted(seen.keys() - answering)[:3])
         if seconds > STALE_HOLDER_SECONDS and (leader := _leader_of(group, store)) not in (to, None):
             raise ControlError(f"group {group!r}: {to} could not hold it, and {leader} has it now; see the log of {to}")
         if not silent and seconds > UNSEEN_SECONDS:
@@ -173,7 +190,7 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
             )
 
 
-def _look_here(names: set[str], group: str, store: StatusStore) -> dict[str, bool]:
+def _read_local_addresses(names: set[str], group: str, store: StatusStore) -> dict[str, bool]:
     vips = [vip for name in names if (vip := store.vips.get(name)) is not None]
     if failed := next((vip for vip in vips if vip.health.level is Level.FAILED), None):
         raise ControlError(f"group {group!r}: this node cannot hold {failed.name}: {failed.health.reason}")
@@ -198,14 +215,14 @@ def _leader_of(group: str, store: StatusStore) -> str | None:
     return store.node if status().is_leading else status().leader
 
 
-def _text(args: Mapping[str, object], name: str) -> str:
+def _read_text(args: Mapping[str, object], name: str) -> str:
     value = args.get(name)
     if not isinstance(value, str) or not value:
         raise ControlError(f"{name} is missing")
     return value
 
 
-def _truth(args: Mapping[str, object], name: str) -> bool:
+def _read_flag(args: Mapping[str, object], name: str) -> bool:
     """Return a boolean argument; false if it is absent."""
     value = args.get(name, False)
     if not isinstance(value, bool):

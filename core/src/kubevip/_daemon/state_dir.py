@@ -1,4 +1,4 @@
-"""Looks after the state directory: notices when it cannot be written, and keeps the last good configuration in it."""
+"""Monitors whether the state directory is writable, and saves the last good configuration in it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip._contract.health import Health
-from kubevip._runtime.leadership.fitness import EVERYTHING
+from kubevip._runtime.leadership.fitness import TOTAL_LOSS
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -28,33 +28,37 @@ POLL_SECONDS = 2.0
 RETRY_SECONDS = 30.0
 
 
-async def watch_state_dir(folder: Path, reconciler: Reconciler) -> None:
-    """Make this node the last choice while it cannot write `folder`, until cancelled: it could not restart."""
-    thread, known = CapacityLimiter(1), ""
+async def watch_state_dir(directory: Path, reconciler: Reconciler) -> None:
+    """Make this node the last choice while it cannot write `directory`, until cancelled: it could not restart."""
+    thread = CapacityLimiter(1)
+    known = ""
     while True:
         await sleep(POLL_SECONDS)
-        problem = await to_thread.run_sync(why_unwritable, folder, abandon_on_cancel=True, limiter=thread)
+        problem = await to_thread.run_sync(why_unwritable, directory, abandon_on_cancel=True, limiter=thread)
         if problem != known:
             known = problem
-            logger.log(logging.ERROR if problem else logging.INFO, "%s", problem or f"{folder} can be written again")
-            health = Health(reason=problem, shortfall=EVERYTHING, settle_seconds=2 * POLL_SECONDS)
+            logger.log(logging.ERROR if problem else logging.INFO, "%s", problem or f"{directory} can be written again")
+            health = Health(reason=problem, shortfall=TOTAL_LOSS, settle_seconds=2 * POLL_SECONDS)
             reconciler.report_for_all("state directory", health if problem else Health())
 
 
-def why_unwritable(folder: Path) -> str:
-    """Return why no file can be written in `folder`; "" if one can. Writes only when in doubt, to spare SD cards."""
+def why_unwritable(directory: Path) -> str:
+    """Return why no file can be written in `directory`; "" if it is writable.
+
+    To spare SD cards, a test file is written only if the free space or the permissions suggest a problem.
+    """
     try:
-        room = os.statvfs(folder)
-        if not (room.f_bavail and (room.f_favail or not room.f_files) and os.access(folder, os.W_OK)):
-            with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        space = os.statvfs(directory)
+        if not (space.f_bavail and (space.f_favail or not space.f_files) and os.access(directory, os.W_OK)):
+            with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
                 file.write(b"\0")
     except OSError as error:
-        return f"{folder} cannot be written: {error.strerror}"
+        return f"{directory} cannot be written: {error.strerror}"
     return ""
 
 
 async def keep_last_good(copy: LastGood, sources: Sources, reconciler: Reconciler) -> None:
-    """Save each file that is in force, once no service has refused it; until cancelled."""
+    """Save each file that is in effect, once no service has refused it; until cancelled."""
     saved = b""
     seen: Resolved | None = None
     while True:

@@ -39,7 +39,7 @@ def status_of(
     """Return the JSON-compatible status.
 
     :param services: the status of each open service, by (kind, name).
-    :param since: since when the configuration is in force.
+    :param since: since when the configuration is in effect.
     :param refused: the newest configuration that was refused, if no good one has followed.
     :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
     :param drained: the backends that `kubevip backend` has drained.
@@ -141,7 +141,9 @@ def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None,
 
 
 def _vip(vip: VipStatus, unheard: Collection[str]) -> rows.VipRow:
-    address, outage, health = str(vip.address), vip.last_outage, vip.health
+    address = str(vip.address)
+    outage = vip.last_outage
+    health = vip.health
     return rows.VipRow(
         name=vip.name,
         address=address,

@@ -16,10 +16,11 @@ if TYPE_CHECKING:
     from kubevip._contract.toolbox.latest import Latest
 
 #: The line follows a change of the snapshot at once. A silent member changes none, and shows within POLL_SECONDS.
-POLL_SECONDS, LEAST_PAUSE_SECONDS = 5.0, 0.5
-#: The status of thousands of addresses takes long. The pause after it is so many times longer.
+POLL_SECONDS = 5.0
+MIN_PAUSE_SECONDS = 0.5
+#: The status of thousands of addresses takes long. The pause after it is this many times longer.
 PAUSE_FACTOR = 50
-MOST_CHARACTERS = 240
+MAX_CHARACTERS = 240
 
 
 def summarize(document: Mapping[str, object]) -> str:
@@ -34,17 +35,18 @@ def summarize(document: Mapping[str, object]) -> str:
     if problems := problems_of(status):
         worst = min(problems, key=lambda it: not it.is_urgent)
         line += f"; {'problem' if len(problems) == 1 else f'{len(problems)} problems, first'}: {worst.message}"
-    return printable(line if len(line) <= MOST_CHARACTERS else f"{line[: MOST_CHARACTERS - 3]}...")
+    return printable(line if len(line) <= MAX_CHARACTERS else f"{line[: MAX_CHARACTERS - 3]}...")
 
 
-async def keep_showing(
+async def update_status_line(
     published: Latest[Snapshot], take_status: Callable[[], Awaitable[Mapping[str, object]]], show: Callable[[str], None]
 ) -> None:
     """Pass the current line to `show` again and again, until cancelled."""
     while True:
-        seen, began = published.value, current_time()
+        seen = published.value
+        began = current_time()
         document = await take_status()
         show(await in_background(lambda: summarize(document)))  # noqa: B023 -- awaited before the next round
-        await sleep(max(LEAST_PAUSE_SECONDS, PAUSE_FACTOR * min(current_time() - began, 0.5)))
+        await sleep(max(MIN_PAUSE_SECONDS, PAUSE_FACTOR * min(current_time() - began, 0.5)))
         with move_on_after(POLL_SECONDS):
             await published.wait_until(lambda snapshot: snapshot is not seen)  # noqa: B023 -- as above

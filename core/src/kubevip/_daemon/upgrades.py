@@ -1,7 +1,7 @@
-"""A node's part in an upgrade: it goes on where the version before stopped, and makes way for the next one.
+"""Upgrades without downtime: takes over from the previous version, and hands over to the next version.
 
-A version that cannot go on ends at once, without unwinding. The keeper is still that of the version before: it silences
-the addresses, notifies the peers, and starts its own version again.
+If a new version cannot take over, it exits at once without cleanup. The keeper still runs the previous version: it
+silences the addresses, notifies the peers, and starts that version again.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Upgrades:
     """Both ends of an upgrade.
 
     :param stopping: is set when the node is asked to stop.
-    :param pause: gives up the real-time scheduling of this process: the next version asks for it anew.
+    :param pause: gives up the real-time scheduling of this process: the next version asks for it again.
     """
 
     def __init__(
@@ -50,13 +50,18 @@ class Upgrades:
         stopping: Event,
         pause: Callable[[], None],
     ) -> None:
-        self._reconciler, self._store, self._left = reconciler, context.store, context.handed_over
-        self._link, self._stopping, self._pause = link, stopping, pause
-        self._software, self._is_upgrading = installed_software(), False
-        before = self._left.pop(CORE, None)
-        self._before: Mapping[str, Any] = {} if before is None else before.state
+        self._reconciler = reconciler
+        self._store = context.store
+        self._handed_over = context.handed_over
+        self._link = link
+        self._stopping = stopping
+        self._pause = pause
+        self._software = installed_software()
+        self._is_upgrading = False
+        before = self._handed_over.pop(CORE, None)
+        self._previous_state: Mapping[str, Any] = {} if before is None else before.state
         self._is_in_charge = before is None
-        if self._before.get("isDrained"):
+        if self._previous_state.get("isDrained"):
             reconciler.drain()
 
     def describe_process(self) -> Mapping[str, object]:
@@ -64,13 +69,15 @@ class Upgrades:
         return {"version": __version__, "incarnation": self._link.incarnation, "is_in_charge": self._is_in_charge}
 
     async def go_on(self) -> None:
-        """Return when all services and addresses of the version before are back; end the process if one fails."""
-        if self._before:
-            served = frozenset[str](self._before["served"])
-            while time.monotonic() < self._before["until"] and (self._left or not served <= self._served()):
+        """Return when all services and addresses of the previous version are back; end the process if one fails."""
+        if self._previous_state:
+            served = frozenset[str](self._previous_state["served"])
+            while time.monotonic() < self._previous_state["until"] and (
+                self._handed_over or not served <= self._served()
+            ):
                 await self._watch_services()
             self._close_unwanted()
-            while self._left:  # the alarm that the version before has set ends this
+            while self._handed_over:  # the alarm that the previous version has set ends this
                 await self._watch_services()
                 self._close_unwanted()
             signal.alarm(0)
@@ -82,7 +89,7 @@ class Upgrades:
         """Become the version that is installed now; return only if that version runs already.
 
         :param software: the result of `installed_software` in `program`, the interpreter that has that version.
-        :raises KubevipError: when that is refused; this version goes on.
+        :raises KubevipError: when that is refused; this version continues.
         """
         if self._is_upgrading or not self._is_in_charge:
             raise ControlError("another upgrade is under way")
@@ -94,9 +101,8 @@ class Upgrades:
         try:
             found = find_handovers(self._reconciler.services())  # refuses before the trial costs anything
             successor = Successor(program, sys.argv[1:])
-            version = await successor.rehearse(
-                max([FORMAT, *(getattr(it[2], "handover_format", FORMAT) for it in found)])
-            )
+            formats = [getattr(service, "handover_format", FORMAT) for _, _, service in found]
+            version = await successor.rehearse(max([FORMAT, *formats]))
             logger.info("kubevip %s is installed, and is to take over from %s", version, __version__)
             handovers = find_handovers(self._reconciler.services())
             return await successor.take_over(handovers, self._describe_node, self._link, self._pause)
@@ -117,7 +123,7 @@ class Upgrades:
         """Wait a moment; end the process if a service failed to open with its handover."""
         await sleep(POLL_SECONDS)
         for kind, name, task in self._reconciler.services():
-            if task.refused is not None or (task.settled.is_set() and (kind.value, name) in self._left):
+            if task.refused is not None or (task.settled.is_set() and (kind.value, name) in self._handed_over):
                 logger.error("kubevip %s cannot take over %s %s, for the reason above", __version__, kind.value, name)
                 logging.shutdown()
                 os._exit(BAD_RESULT)
@@ -125,6 +131,6 @@ class Upgrades:
     def _close_unwanted(self) -> None:
         """Close the handed-over descriptors of services that the configuration has no more."""
         wanted = {(kind.value, name) for kind, name, _ in self._reconciler.services()}
-        for service in self._left.keys() - wanted:
-            for descriptor in self._left.pop(service).descriptors:
+        for service in self._handed_over.keys() - wanted:
+            for descriptor in self._handed_over.pop(service).descriptors:
                 os.close(descriptor)

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 def supports(service: object, protocol: Callable[..., T]) -> TypeGuard[T]:
-    """Return `isinstance(service, protocol)`, for which Python 3.11 lists the protocol's members anew each time."""
+    """Return `isinstance(service, protocol)`, for which Python 3.11 lists the protocol's members again each time."""
     for name in _members(protocol):  # noqa: SIM110 -- a generator takes three times as long
         if getattr(service, name, None) is None:
             return False

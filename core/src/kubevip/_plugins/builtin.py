@@ -51,7 +51,8 @@ class StaticSource:
 
 
 #: The tenure ends by itself this long after the process stopped running, and is renewed well before.
-LEASE_SECONDS, RENEW_SECONDS = 2.0, 0.5
+LEASE_SECONDS = 2.0
+RENEW_SECONDS = 0.5
 
 #: The terms of this process: an election that is opened again must not repeat a term.
 _terms = count(1)

@@ -1,4 +1,4 @@
-"""Asks a plugin for this machine's devices and addresses."""
+"""Asks a plugin for this machine's interfaces and addresses."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ import pluggy
 from kubevip import hookspecs
 from kubevip._contract.machine import Interface, Machine
 
-#: A group of its own: a node needs its addresses to know its name, whichever plugins it loads.
+#: This hook has its own entry point group, because a node needs its addresses to find its name, whichever plugins it
+#: loads.
 ENTRY_POINT_GROUP = "kubevip.machine"
 
 
 def read_machine() -> Machine:
-    """Return the machine as it is now; only the names of its devices where no plugin can read more."""
+    """Return the machine as it is now; only the names of its interfaces where no plugin can read more."""
     machine: Machine | None = _manager().hook.kubevip_machine()
     if machine is not None:
         return machine

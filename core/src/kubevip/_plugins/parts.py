@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kubevip._version import LIBRARY_VERSION, __version__
 
-#: Tells kubevip's own distributions from the plugins of others, which have versions of their own.
+#: Distinguishes kubevip's own distributions from third-party plugins, which have their own version numbers.
 AUTHOR = "the kubevip authors"
 
 

@@ -139,7 +139,8 @@ class PluginRegistry:
         """Explain why a known provider is not loaded, with a remedy; "" when no such provider is known."""
         if (conflict := self._conflicts.get((kind.value, name))) is not None:
             return str(conflict)
-        what, extra = f"{kind.value} {name!r}", extra_with(kind.value, name)
+        what = f"{kind.value} {name!r}"
+        extra = extra_with(kind.value, name)
         plugin = extra or (name if name not in installable() else "")  # a third party's is usually named like it
         for error in self.broken:
             if error.plugin == (plugin or name):

@@ -1,1 +1,1 @@
-"""Brings the desired state about: one task for each service, group, address and listener."""
+"""Makes the node match the desired state, with one task for each service, group, address and listener."""

@@ -1,7 +1,7 @@
 """The listeners of one virtual IP: they exist while the address is wanted, and listen while this node holds it.
 
-If a proxy can stand by, a takeover opens no socket and wakes no other process before the address is announced. The
-sockets only begin to listen, and clients wait in their queues until the proxy relays.
+If a proxy supports standby, a failover opens no socket and wakes no other process before the address is announced. The
+prepared sockets only start listening, and clients wait in the accept queues until the proxy relays.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Proxy
 
-#: A listener that has neither opened nor failed by then does not hold the address up any longer.
+#: The address is announced after this time, even if a listener has neither opened nor failed.
 LISTEN_SECONDS = 1.0
 
 
@@ -52,7 +52,9 @@ class BoundListeners:
         report: Callable[[str, Health | None], None],
     ) -> None:
         self.wanted = wanted
-        self._vip, self._context, self._report = vip, context, report
+        self._vip = vip
+        self._context = context
+        self._report = report
         self._running: dict[str, tuple[BoundListener, ListenerTask]] = {}  # by `socket_of`
         self._leaving: dict[ListenerTask, Event] = {}  # the draining listeners, each with an event for its end
         self._tenure: Tenure | None = None
@@ -93,7 +95,8 @@ class BoundListeners:
                     self._cut()
         finally:
             while self._running:
-                self._report(self._running.popitem()[1][1].name, None)
+                _, (_, task) = self._running.popitem()
+                self._report(task.name, None)
             for ended in self._leaving.values():
                 ended.set()
 
@@ -129,7 +132,7 @@ class BoundListeners:
                     await task.settled.wait()
 
     def relay(self) -> None:
-        """Serve the clients that come: the address is there."""
+        """Start serving clients, because the address is now assigned."""
         if self._is_relaying:
             return
         self._is_relaying = True
@@ -137,17 +140,19 @@ class BoundListeners:
             task.relay()
 
     def relay_for(self, tenure: Tenure) -> None:
-        """Let the listeners relay, if they listen for that tenure and the tenure goes on."""
+        """Let the listeners relay, if they listen for that tenure and the tenure continues."""
         if self._tenure is tenure and tenure.remaining_seconds > 0:
             self.relay()
 
     async def close(self) -> None:
-        """Stop all listening and relaying; return when both have stopped, also when cancelled.
+        """Stop all listening and relaying; return when both have stopped, even when cancelled.
 
         Draining connections are cut and waited for as well: clients must get their resets while the address can still
         send.
         """
-        self._tenure, self.unattended_in, self._is_relaying = None, None, False
+        self._tenure = None
+        self.unattended_in = None
+        self._is_relaying = False
         if not self.has_any:
             return
         self._cut()
@@ -164,7 +169,7 @@ class BoundListeners:
             task.stop_waiting()
 
     async def close_unattended(self, ended: Tenure) -> None:
-        """Close the listeners if their tenure ended before the task of their address had its turn."""
+        """Close the listeners if their tenure ended before the address's task got to run."""
         if self.unattended_in is ended:
             await self.close()
 
@@ -177,7 +182,8 @@ class BoundListeners:
         by_socket = {socket_of(bound.balancer): bound for bound in wanted}
         by_name = {bound.balancer.name: bound for bound in wanted}
         for socket, (bound, task) in tuple(self._running.items()):
-            if (edited := by_socket.get(socket)) is not None and edited.balancer.name != task.name:
+            edited = by_socket.get(socket)
+            if edited is not None and edited.balancer.name != task.name:
                 self._report(task.name, None)
             if edited is None or not task.edit(edited.balancer):
                 if (successor := edited or by_name.get(bound.balancer.name)) is not None:
@@ -188,7 +194,7 @@ class BoundListeners:
                 self._report(task.name, None)
         for socket, bound in by_socket.items():
             if socket in self._running:
-                task = self._running[socket][1]
+                _, task = self._running[socket]
             else:
                 task = self._task(bound)
                 tg.start_soon(self._run, task)

@@ -1,4 +1,4 @@
-"""Names the keys for which an edit had to restart something that clients use. The manual lists these keys."""
+"""Reports which edited configuration keys caused a restart that clients notice. The manual lists these keys."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ logger = logging.getLogger("kubevip.reconcile")
 
 #: The effect of a restart on clients. Checks, sources, agents and observers restart unnoticed.
 _EFFECTS: dict[object, str] = {
-    Kind.ELECTION: "its groups are elected anew",
-    Kind.ANNOUNCER: "its addresses are withdrawn and announced anew",
+    Kind.ELECTION: "its groups are elected again",
+    Kind.ANNOUNCER: "its addresses are withdrawn and announced again",
     Kind.PROXY: "its listeners restart, and their connections end",
-    Group: "the group is elected anew",
-    VirtualIP: "the address is withdrawn and announced anew",
+    Group: "the group is elected again",
+    VirtualIP: "the address is withdrawn and announced again",
     LoadBalancer: "the listener restarts, and its connections end after `drain`",
 }
 
@@ -40,7 +40,7 @@ class Interruptions(list[str]):
     """A line for each interruption that the last edit of the file has cost, until `kubevip reload` has shown it."""
 
     def note(self, item: Item, keys: Sequence[str], effect: str) -> None:
-        """Record that the edit of `keys` has `effect`. The objects of a cluster do not count: they change often."""
+        """Record that the edit of `keys` has `effect`. Kubernetes objects are ignored, because they change often."""
         if item.places.root.line:
             self.append(f"{item.places.root}: the edit of {', '.join(dict.fromkeys(keys))} interrupts: {effect}")
             logger.warning("%s", self[-1])

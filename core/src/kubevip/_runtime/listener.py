@@ -1,7 +1,7 @@
 """One listener: a socket that a proxy serves, kept open for as long as it is wanted.
 
-Unbound ones listen all the time, on every node. Bound ones belong to a virtual IP and listen while this node holds it
-(`bound_listeners.py`); where their proxy can stand by, all other work is done long before.
+An unbound listener listens all the time, on every node. A bound listener belongs to a virtual IP and listens while this
+node holds that address (`bound_listeners.py`). If its proxy supports standby, all other work is done in advance.
 
 `ListenerTask` is in one of these states. Its owner is the reconciler, or the `BoundListeners` of its address.
 
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.listener")
 
-#: Other nodes may need so long to notice a fault that all share, beyond one check of the backends.
+#: How much later other nodes may notice a fault that affects all nodes, in addition to one check of the backends.
 SETTLE_SECONDS = 2.0
 
 
@@ -62,10 +62,16 @@ def socket_of(balancer: LoadBalancer) -> str:
     return f"{balancer.port}/{balancer.protocol} by {balancer.proxy}"
 
 
-class ListenerTask:
-    """Serve one load balancer all the time (`address` None), or in every tenure on a virtual IP, until it is to leave.
+def _format_host(address: IPAddress | None) -> str:
+    if address is None:
+        return "*"
+    return f"[{address}]" if address.version == 6 else str(address)
 
-    `settled` is set once it listens, or failed to for the first time; there is a new one for each tenure.
+
+class ListenerTask:
+    """Serves one load balancer until `leave`: all the time if `address` is None, otherwise during each tenure.
+
+    `settled` is set when the listener listens, or has failed for the first time. Each tenure gets a new event.
     """
 
     def __init__(
@@ -79,11 +85,15 @@ class ListenerTask:
     ) -> None:
         self.settled = Event()
         self._backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
-        self._is_bound, address = address is not None, address or balancer.own_address
-        self._balancer, self._address, self._proxy = balancer, address, proxy
-        self._store, self._rng, self._report_health = context.store, context.rng, report
-        host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
-        self._on = f"{host}:{balancer.port}"
+        self._is_bound = address is not None
+        address = address or balancer.own_address
+        self._balancer = balancer
+        self._address = address
+        self._proxy = proxy
+        self._store = context.store
+        self._rng = context.rng
+        self._report_health = report
+        self._on = f"{_format_host(address)}:{balancer.port}"
         self._scope = CancelScope()
         self._tenures: Slot[Tenure] = Slot()
         self._standby: Standby | None = None
@@ -91,7 +101,7 @@ class ListenerTask:
         self._draining: Serving | None = None
         self._drains_until = -math.inf
         self._health = ListenerHealth()
-        self._refusal: ProxyError | None = None
+        self._listen_error: ProxyError | None = None
         self._broken = CancelScope()
         self._is_down = self._is_relaying = self._is_leaving = False
 
@@ -129,48 +139,50 @@ class ListenerTask:
                     rng=self._rng,
                 )
         finally:
-            self._forget()
+            self._remove_status()
 
     def edit(self, balancer: LoadBalancer) -> bool:
-        """Go on as `balancer`; return False if that takes a restart."""
-        before, active = self._balancer, self._standby or self._serving
+        """Apply the edited `balancer` to the running listener; return False if the edit needs a restart."""
+        before = self._balancer
+        active = self._standby or self._serving
         if socket_of(balancer) != socket_of(before) or balancer.own_address != before.own_address:
             return False
         if evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=()):
             if not supports(active, SupportsEdits) or not active.edit(self._listener(balancer, self._tenure)):
                 return False
-            self._forget()  # its row in the status has the old name
+            self._remove_status()  # its row in the status has the old name
             self._balancer = balancer
             self._report(self._health)
         self._balancer = balancer
         self._backends.set(balancer.backends)
         return True
 
-    def leave(self, longest_drain_seconds: float = math.inf) -> None:
-        """Stop listening; open connections drain, because the address stays, for `longest_drain_seconds` at most.
+    def leave(self, max_drain_seconds: float = math.inf) -> None:
+        """Stop listening, and let open connections drain for at most `max_drain_seconds`.
 
-        From now on the listener reports nothing: a successor of the same name may listen while it drains.
+        The listener reports nothing after this call, because a new listener with the same name may start meanwhile.
         """
-        self._forget()
+        self._remove_status()
         self._is_leaving = True
         self._draining = self._standby if self._serving is None else self._serving
-        drain_seconds = min(self._balancer.drain_seconds, longest_drain_seconds)
+        drain_seconds = min(self._balancer.drain_seconds, max_drain_seconds)
         self._drains_until = current_time() + drain_seconds
         if self._draining is not None:
             self._draining.set_drain(drain_seconds)
         self._scope.cancel()
 
-    def cut(self, longest_drain_seconds: float = 0.0) -> None:
-        """Shorten the drain of a listener that is leaving, because its address or the process goes."""
+    def cut(self, max_drain_seconds: float = 0.0) -> None:
+        """Shorten the drain of a leaving listener, because its address is withdrawn or the process stops."""
         if self._draining is not None:
             left = max(0.0, self._drains_until - current_time())
-            self._draining.set_drain(min(left, longest_drain_seconds))
+            self._draining.set_drain(min(left, max_drain_seconds))
 
     # Tenures
 
     def listen(self, tenure: Tenure) -> None:
         """Listen in `tenure`, at once if the listener is ready; `settled` is set when it listens or has failed."""
-        self.settled, self._health = Event(), ListenerHealth()
+        self.settled = Event()
+        self._health = ListenerHealth()
         self._tenures.put(tenure)
         if self._standby is not None:
             self._listen_now(self._standby, tenure)
@@ -178,7 +190,7 @@ class ListenerTask:
             self.settled.set()  # the address must not wait for the next try
 
     def relay(self) -> None:
-        """Serve the clients that come: the address is there."""
+        """Start serving clients, because the address is now assigned."""
         self._is_relaying = True
         if self._standby is not None and self._serving is not None:
             self._standby.relay()
@@ -190,7 +202,7 @@ class ListenerTask:
         self._tenures.put(None)
         if self._standby is not None and self._serving is not None:
             self._serving = None
-            self._show(is_listening=False, health=ListenerHealth())
+            self._update_status(is_listening=False, health=ListenerHealth())
             await self._standby.close()
         await self._tenures.unwound()
 
@@ -207,11 +219,14 @@ class ListenerTask:
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
         balancer = self._balancer
-        self._broken, self._refusal, self._health = CancelScope(), None, ListenerHealth()
+        self._broken = CancelScope()
+        self._listen_error = None
+        self._health = ListenerHealth()
         async with proxy.stand_by(self._listener(balancer, None), self._report) as standby:
-            self._standby, self._is_down = standby, False
+            self._standby = standby
+            self._is_down = False
             if not self._health.problem:  # the proxy may have reported one while it was entered
-                self._count("")
+                self._update_fitness("")
             try:
                 with self._broken:
                     if (tenure := self._tenure) is not None:
@@ -221,15 +236,15 @@ class ListenerTask:
                     await self._follow_backends(balancer.backends, standby)
             finally:
                 self._standby = self._serving = None
-                self._show(is_listening=False, health=ListenerHealth())
-        if self._refusal is not None:
-            raise self._refusal
+                self._update_status(is_listening=False, health=ListenerHealth())
+        if self._listen_error is not None:
+            raise self._listen_error
 
     def _listen_now(self, standby: Standby, tenure: Tenure) -> None:
         try:
             standby.listen(tenure)
         except ProxyError as error:
-            self._refusal = error
+            self._listen_error = error
             self._broken.cancel()
             self._failed(error)
             return
@@ -239,15 +254,17 @@ class ListenerTask:
     # Serving
 
     async def _serve(self, proxy: Proxy, tenure: Tenure | None) -> None:
-        balancer, self._health = self._balancer, ListenerHealth()
+        balancer = self._balancer
+        self._health = ListenerHealth()
         async with proxy.serve(self._listener(balancer, tenure), self._report) as serving:
-            self._serving, self._is_down = serving, False
+            self._serving = serving
+            self._is_down = False
             self._report_serving()
             try:
                 await self._follow_backends(balancer.backends, serving)
             finally:
                 self._serving = None
-                self._show(is_listening=False, health=ListenerHealth())
+                self._update_status(is_listening=False, health=ListenerHealth())
 
     def _report_serving(self) -> None:
         level = logging.DEBUG if self._is_bound and self._store.has_many_addresses else logging.INFO
@@ -261,6 +278,7 @@ class ListenerTask:
             serving.set_backends(backends)
 
     def _listener(self, balancer: LoadBalancer, tenure: Tenure | None) -> Listener:
+        check = balancer.health_check
         return Listener(
             name=balancer.name,
             protocol=balancer.protocol,
@@ -271,52 +289,54 @@ class ListenerTask:
             upgrade_drain_seconds=balancer.upgrade_drain_seconds,
             tenure=tenure,
             options=balancer.options.get(balancer.proxy),
-            health_check=check if isinstance(check := balancer.health_check, BackendCheck) else None,
+            health_check=check if isinstance(check, BackendCheck) else None,
         )
 
     # Reporting
 
     def _report(self, health: ListenerHealth) -> None:
         self._health = health
-        self._show(is_listening=self._serving is not None, health=health)
-        problem = health.problem or "no backend of some of its routes answers" * bool(health.shortfall)
+        self._update_status(is_listening=self._serving is not None, health=health)
+        problem = health.problem
+        if not problem and health.shortfall:
+            problem = "no backend of some of its routes answers"
         level = Level.FAILED if health.is_broken else Level.DEGRADED
-        self._count(problem, level, lost=health.is_unusable or health.shortfall)
+        self._update_fitness(problem, level, lost=health.is_unusable or health.shortfall)
 
     def _failed(self, error: BaseException) -> None:
         self._is_down = True
         reason = describe_error(error)
-        self._show(is_listening=False, health=ListenerHealth(problem=reason))
-        # Other nodes know whether they would fail, too, unless their proxy opens nothing before a takeover.
-        self._count(reason, lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
+        self._update_status(is_listening=False, health=ListenerHealth(problem=reason))
+        # The failure counts as lost clients only if other nodes know whether they would fail, too. They cannot know
+        # that if the proxy opens a bound listener only during a failover.
+        self._update_fitness(reason, lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
         self.settled.set()
 
-    def _count(self, problem: str, level: Level = Level.DEGRADED, *, lost: float = 0.0) -> None:
+    def _update_fitness(self, problem: str, level: Level = Level.DEGRADED, *, lost: float = 0.0) -> None:
         if not self._is_leaving:
             check = self._balancer.health_check
             seconds = SETTLE_SECONDS + (check.interval + check.timeout if isinstance(check, BackendCheck) else 0)
-            health = Health(level=level, reason=problem, shortfall=float(lost), settle_seconds=seconds * bool(lost))
+            health = Health(level=level, reason=problem, shortfall=float(lost), settle_seconds=seconds if lost else 0.0)
             self._report_health(health if problem else Health())
 
-    def _forget(self) -> None:
+    def _remove_status(self) -> None:
         if not self._is_leaving:
             self._store.listeners.remove((self._balancer.name, self._on))
             self._store.touch()
 
-    def _show(self, *, is_listening: bool, health: ListenerHealth) -> None:
+    def _update_status(self, *, is_listening: bool, health: ListenerHealth) -> None:
         if self._is_leaving:
             return
         if self._is_bound and self._tenure is None and not (health.problem or health.warning):
-            self._forget()  # the address is on another node, and the listener is ready
+            self._remove_status()  # the address is on another node, and the listener is ready
             return
+        check = self._balancer.health_check
         self._store.listeners[self._balancer.name, self._on] = ListenerStatus(
             name=self._balancer.name,
             on=self._on,
             proxy=self._balancer.proxy,
             is_listening=is_listening,
             health=health,
-            expect_healthy=check.expect_healthy
-            if isinstance(check := self._balancer.health_check, BackendCheck)
-            else None,
+            expect_healthy=check.expect_healthy if isinstance(check, BackendCheck) else None,
         )
         self._store.touch()

@@ -1,11 +1,11 @@
 """Plans which units to start, stop and update to reach the desired state. Pure: no clock, no I/O, no order of events.
 
-A unit runs in a task of its own: an instance of a provider, the candidacy for a group, a virtual IP, an unbound
-listener, an agent. Units find one another through slots that outlive them (`slot.py`), so restarting one never means
-restarting another: a unit that depends on it unwinds and waits until it is back.
+A unit is anything that runs in its own task: an instance of a provider, the candidacy for a group, a virtual IP, an
+unbound listener or an agent. Units find each other through slots that outlive them (`slot.py`). When a unit restarts,
+the units that depend on it therefore do not restart: they cancel their work and wait until it is back.
 
-A part of a configuration lists the instances and groups that it needs, as others do; such a unit runs while any part
-needs it. A change of the configuration costs time only for the units that it touches.
+Several parts of a configuration (`Desired.parts`) may need the same instance or group. Such a unit runs while any part
+needs it. A configuration change costs time only for the units that it affects.
 """
 
 from __future__ import annotations
@@ -64,8 +64,9 @@ Unit = ResolvedInstance | GroupUnit | CheckUnit | VipUnit | LoadBalancer | Agent
 class Plan:
     """The keys of units by action, each in the order in which to act.
 
-    `stop`: no longer wanted. `restart`: stop, then start. `replace`: start the new one, and when it is up stop the
-    old one. `update`: hand the new value to the running one. `start`: new.
+    Units in `stop` are no longer wanted, and units in `start` are new. `restart` stops a unit and starts it again.
+    `replace` starts the new unit, and stops the old unit when the new unit is up. `update` passes the new value to the
+    running unit.
     """
 
     stop: tuple[Key, ...] = ()
@@ -111,16 +112,16 @@ def plan(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> Plan:
     changes = {key: _change(unit, running[key]) for key, unit in wanted.items() if key in running}
 
     def in_order(order: Mapping[str, int], *keys: Key) -> tuple[Key, ...]:
-        return tuple(sorted(keys, key=lambda key: order[key[0]]))
+        return tuple(sorted(keys, key=lambda key: order[type_of(key)]))
 
-    def having(change: str) -> tuple[Key, ...]:
+    def with_change(change: str) -> tuple[Key, ...]:
         return in_order(_START_ORDER, *(key for key, found in changes.items() if found == change))
 
     return Plan(
         stop=in_order(_STOP_ORDER, *(key for key in running if key not in wanted)),
-        restart=having("restart"),
-        replace=having("replace"),
-        update=having("update"),
+        restart=with_change("restart"),
+        replace=with_change("replace"),
+        update=with_change("update"),
         start=in_order(_START_ORDER, *(key for key in wanted if key not in running)),
     )
 
@@ -129,7 +130,7 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
     match wanted, running:
         case VipUnit(), VipUnit():
             if wanted.vip != running.vip:
-                # a new address can come up beside the old one; anything else needs the same address twice
+                # A new address can start beside the old address. Any other change would need the same address twice.
                 moves = wanted.vip.address != running.vip.address and wanted.vip.group == running.vip.group
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
@@ -144,21 +145,23 @@ def item_of(unit: Unit) -> ResolvedInstance | Group | VirtualIP | LoadBalancer |
     """Return the configured item of a unit whose restart clients may notice; None for any other unit."""
     if isinstance(unit, CheckUnit | AgentItem):
         return None
-    return unit.group if isinstance(unit, GroupUnit) else unit.vip if isinstance(unit, VipUnit) else unit
+    if isinstance(unit, GroupUnit):
+        return unit.group
+    return unit.vip if isinstance(unit, VipUnit) else unit
 
 
 def find_renamed(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> dict[Key, Key]:
     """Return the new key of each running unit that is wanted under another name, with the same port or address."""
 
-    def by_place(units: Mapping[Key, Unit], others: Mapping[Key, Unit]) -> dict[object, Key]:
+    def by_endpoint(units: Mapping[Key, Unit], others: Mapping[Key, Unit]) -> dict[object, Key]:
         own = {key: unit for key, unit in units.items() if key not in others}
         found: dict[object, Key] = {it.vip.address: key for key, it in own.items() if isinstance(it, VipUnit)}
         found.update(((it.port, it.protocol), key) for key, it in own.items() if isinstance(it, LoadBalancer))
         return found
 
-    gone = by_place(running, wanted)
-    new = by_place(wanted, running) if gone else {}
-    return {gone[place]: new[place] for place in gone.keys() & new.keys()}
+    gone = by_endpoint(running, wanted)
+    new = by_endpoint(wanted, running) if gone else {}
+    return {gone[endpoint]: new[endpoint] for endpoint in gone.keys() & new.keys()}
 
 
 def backends_of(unit: Unit) -> Iterator[Backend]:
@@ -168,9 +171,20 @@ def backends_of(unit: Unit) -> Iterator[Backend]:
             yield from balancer.backends
 
 
+def type_of(key: Key) -> str:
+    """Return the type of a unit, such as "service" or "vip"."""
+    return key[0]
+
+
+def name_of(key: Key) -> str:
+    """Return the name of a group, a virtual IP, a listener or an agent."""
+    _, name = key
+    return name
+
+
 def start_stage(key: Key) -> int:
     """Return the place of a unit in the order of starting."""
-    return _START_ORDER[key[0]]
+    return _START_ORDER[type_of(key)]
 
 
 def service_key(kind: Kind, name: str) -> Key:
@@ -184,7 +198,7 @@ class Units:
     def __init__(self) -> None:
         self.wanted: dict[Key, Unit] = {}
         self._seen = Resolved()
-        self._of: dict[PartName | None, dict[Key, Unit]] = {}
+        self._units_of_part: dict[PartName | None, dict[Key, Unit]] = {}
         """The units that each part needs; under None, the units outside all parts."""
         self._needed: Counter[Key] = Counter()
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
@@ -199,15 +213,17 @@ class Units:
 
         The caller has to exhaust the iterator, and may let other tasks run in between.
         """
-        before, self._seen = self._seen, resolved
-        if _frame(resolved) != _frame(before):
+        before = self._seen
+        self._seen = resolved
+        if _without_parts(resolved) != _without_parts(before):
             yield from self._replace(None, units(resolved))
         for name in resolved.parts.changed_since(before.parts):
             part = resolved.parts.get(name)
             yield from self._replace(name, units(part) if part is not None else ())
 
     def _replace(self, name: PartName | None, needed: Iterable[tuple[Key, Unit]]) -> Iterator[Key]:
-        old, new = self._of.pop(name, {}), dict[Key, Unit]()
+        old = self._units_of_part.pop(name, {})
+        new = dict[Key, Unit]()
         for key, unit in needed:
             self._exchange(key, new.get(key) or old.pop(key, None), unit)
             new[key] = unit
@@ -216,11 +232,12 @@ class Units:
             self._exchange(key, unit, None)
             yield key
         if new:
-            self._of[name] = new
+            self._units_of_part[name] = new
 
     def _exchange(self, key: Key, old: Unit | None, new: Unit | None) -> None:
         """Replace one part's unit `old` by `new`."""
-        if isinstance(before := self.wanted.get(key), VipUnit):
+        before = self.wanted.get(key)
+        if isinstance(before, VipUnit):
             del self._vips[before.vip.group][key]
             if not self._vips[before.vip.group]:
                 del self._vips[before.vip.group]
@@ -241,5 +258,5 @@ class Units:
         self.wanted[key] = unit
 
 
-def _frame(resolved: Resolved) -> Resolved:
+def _without_parts(resolved: Resolved) -> Resolved:
     return evolve(resolved, parts=PersistentMap())

@@ -1,7 +1,7 @@
-"""Makes the running units equal to the wanted ones: one task each, started, stopped and updated by `plan.py`.
+"""Starts, stops and updates tasks so that the running units match the wanted units; `plan.py` defines units.
 
-This module does not know a unit's work. Slots, group states and the lists of bound listeners are kept by name and
-outlive the tasks that use them, so a unit's restart restarts none of its neighbours.
+Slots, group states and the lists of bound listeners are stored by name, and outlive the tasks that use them. Restarting
+one unit therefore restarts no other unit.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
+from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.leadership.fitness import DRAIN, EVERYTHING
+from kubevip._runtime.leadership.fitness import DRAIN, TOTAL_LOSS
 from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import SETTLE_SECONDS, ListenerTask
@@ -35,13 +36,14 @@ from kubevip._runtime.plan import (
     backends_of,
     find_renamed,
     item_of,
+    name_of,
     plan,
     service_key,
     start_stage,
+    type_of,
 )
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
-from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
 
@@ -58,19 +60,21 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.reconcile")
 
-#: How long a replaced virtual IP waits for its successor to come up before it goes all the same.
+#: When a virtual IP's address changes, the old address stays at most this long while the new address comes up.
 REPLACE_SECONDS = 3.0
 
-#: How long other nodes may take to take over from a stopping node, before it withdraws its addresses all the same. Many
-#: groups go in parts, and have longer.
-TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP = 4.0, 0.001
+#: A stopping node waits this long for other nodes to take over, and then withdraws its addresses anyway. Many groups
+#: are moved in several steps, so the limit grows with their number.
+TRANSFER_SECONDS = 4.0
+TRANSFER_SECONDS_PER_GROUP = 0.001
 
-#: How long connections of unbound listeners may drain when the node stops: within the time that the keeper gives a
-#: stop, or they would be cut all the same and the stop count as failed.
+#: How long the connections of unbound listeners may drain when the node stops. This must be shorter than the keeper's
+#: timeout for a stop, or the keeper would kill the process and count the stop as failed.
 STOP_DRAIN_SECONDS = 5.0
 
-#: Where many units start at once, each stage has so long to get ready before the next one starts.
-STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 1.0, 0.002
+#: When many units start at once, each stage gets this much time to become ready before the next stage starts.
+STAGE_SECONDS = 1.0
+STAGE_SECONDS_PER_UNIT = 0.002
 
 Task = ServiceTask | GroupTask | NodeCheckTask | VirtualIPTask | ListenerTask | AgentTask
 
@@ -86,7 +90,7 @@ class Running:
     done: Event = field(factory=Event)
 
     def reconfigure(self, unit: Unit | None) -> bool:
-        """Hand a changed instance or address to its task; return whether nothing is left to do for the unit."""
+        """Pass a changed instance or address to its task; return whether the task has applied the whole change."""
         if isinstance(unit, VipUnit) and isinstance(self.task, VirtualIPTask) and self.task.reconfigure(unit.vip):
             assert isinstance(self.unit, VipUnit)  # it has the same key
             self.unit = evolve(self.unit, vip=unit.vip)  # its load balancers may have changed, too
@@ -101,7 +105,7 @@ class Running:
         self.scope.cancel()
 
     async def stop(self) -> None:
-        """Cancel the unit's task and wait, also under cancellation, until it has unwound."""
+        """Cancel the unit's task and wait, even when cancelled, until it has unwound."""
         self.cancel()
         with CancelScope(shield=True):
             await self.done.wait()
@@ -110,9 +114,11 @@ class Running:
 class Reconciler:
     """Runs the wanted units.
 
-    `inside(instance_kind, name)` returns the function that a service runs while it is open; sources and observers have
-    one. `released` is called when the stopping node has no address and no candidacy any more. `applied` is the last
-    configuration whose units were all started. `is_drained`: whether this node makes room for others.
+    `applied` is the last configuration whose units were all started. `is_drained` is true after `kubevip drain`.
+
+    :param inside: `inside(kind, name)` returns the function to run while that service is open. Only sources and
+        observers have such a function.
+    :param released: called during a stop, when the node has no addresses and no candidacies left.
     """
 
     def __init__(
@@ -125,20 +131,23 @@ class Reconciler:
     ) -> None:
         self.applied: Latest[Resolved | None] = Latest(None)
         self.interruptions = context.interruptions
-        self._host, self._context, self._inside, self._released = host, context, inside, released
+        self._host = host
+        self._context = context
+        self._while_open = inside
+        self._released = released
         self._units = Units()
         self._running: dict[Key, Running] = {}
         self._leaving: list[Running] = []  # removed listeners whose connections drain
         self._slots: defaultdict[Key, Slot[Any]] = defaultdict(lambda: Slot(context.queue))  # Any: each kind's own
-        self._takeovers = Takeovers(context.queue, context.adopting)
-        self._states = GroupStates(self._takeovers)
+        self._mover = AddressMover(context.queue, context.adopting)
+        self._states = GroupStates(self._mover)
         self._bound: dict[str, Latest[tuple[BoundListener, ...]]] = {}
         self.is_drained = False
 
     async def run(self, wanted: Latest[Resolved | None]) -> None:
         """Follow `wanted` until cancelled; then stop all units, in order."""
-        # At each turn of the loop anyio goes through all scopes right below a cancelled one. So the units run behind
-        # one shield: the stop of thousands would else take a time that grows with the square of their number.
+        # In each event loop iteration anyio visits all scopes directly below a cancelled scope. The units therefore run
+        # behind one shield. Otherwise the time to stop would grow with the square of their number.
         stopped = Event()
 
         async def host_units(*, task_status: TaskStatus[TaskGroup]) -> None:
@@ -151,7 +160,7 @@ class Reconciler:
                     if not stopped.is_set():  # a unit has raised: the others stop in order
                         tg.cancel_scope.cancel()
 
-        async with self._takeovers.running(), create_task_group() as tg:
+        async with self._mover.running(), create_task_group() as tg:
             tg.start_soon(self._context.unheld_groups.run)
             tg.start_soon(self._context.failovers.run)
             tg.start_soon(self._context.stalls.run, self._context.store.changes)
@@ -179,9 +188,11 @@ class Reconciler:
         return {key: None async for key in in_turns(self._units.apply_resolved(resolved), CHEAP_PER_TURN)}
 
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
-        wanted, running = dict["Key", "Unit"](), dict["Key", "Unit"]()
+        wanted = dict["Key", "Unit"]()
+        running = dict["Key", "Unit"]()
         async for key in in_turns(touched, CHEAP_PER_TURN):
-            new, old = self._units.wanted.get(key), self._running.get(key)
+            new = self._units.wanted.get(key)
+            old = self._running.get(key)
             if old is not None and old.unit == new:  # nearly all, when a large file has changed
                 continue
             if old is not None and (old.reconfigure(new) or self._edit(old, new)):
@@ -194,7 +205,7 @@ class Reconciler:
         for key, new_key in tuple(renamed.items()):
             if self._edit(self._running[key], wanted[new_key]):
                 self._running[new_key] = self._running.pop(key)
-                self._report_unbound(key[1], Health())
+                self._report_unbound(name_of(key), Health())
                 del wanted[new_key], running[key], renamed[key]
         todo = plan(wanted, running)
         for key in (*todo.restart, *todo.replace, *renamed):
@@ -211,16 +222,21 @@ class Reconciler:
             await self._replace(tg, key, wanted[key])
 
     def _edit(self, running: Running, unit: Unit | None) -> bool:
-        """Hand a changed load balancer to its unbound listener; return whether that spares it a restart."""
+        """Pass a changed load balancer to its unbound listener; return whether that avoided a restart."""
         task = running.task
-        if isinstance(unit, LoadBalancer) and isinstance(task, ListenerTask) and task.edit(self._weigh(unit)):
+        if (
+            isinstance(unit, LoadBalancer)
+            and isinstance(task, ListenerTask)
+            and task.edit(self._apply_drained_weights(unit))
+        ):
             running.unit = unit
         return running.unit is unit
 
     async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
-        """Start services, then their users, then candidacies. Of many units each stage waits for the one before.
+        """Start services, then their users, then candidacies. With many units, each stage must finish first.
 
-        Beside the work for thousands of addresses an election would find its disk slow, and lose its groups.
+        An election that started during the work for thousands of addresses would find its disk slow, and lose its
+        groups.
         """
         for _, keys in groupby(sorted(units, key=start_stage), start_stage):
             tasks = [self._start(tg, key, units[key]).task async for key in in_turns(keys, TASKS_PER_TURN)]
@@ -236,27 +252,28 @@ class Reconciler:
         """Return all instances that run."""
         for key, running in self._running.items():
             if isinstance(running.task, ServiceTask):
-                yield Kind(key[1]), key[2], running.task
+                _, kind, name = key
+                yield Kind(kind), name, running.task
 
     def drain(self, *, undo: bool = False) -> None:
-        """Make room for other nodes in every group, future groups included; or take part again."""
+        """Let other nodes take over every group, including future groups; with `undo`, take part again."""
         self.is_drained = not undo
         self.report_for_all(DRAIN, Health() if undo else Health(level=Level.FAILED, reason="drained by hand"))
 
     def report_for_all(self, part: str, health: Health) -> None:
-        """Count a part of the node itself for the fitness of every group."""
+        """Report the health of a node-wide component to the fitness of every group."""
         self._states.report_for_all(part, health)
 
     def _report_unbound(self, name: str, health: Health) -> None:
-        """Count an unbound listener that fails its clients against all groups: it serves every address."""
+        """Lower the fitness of all groups if an unbound listener fails, because it serves every address."""
         self.report_for_all(
             f"listener {name}", health if health.level is Level.FAILED or health.shortfall else Health()
         )
 
     def _report_failed_service(self, instance: ResolvedInstance, reason: str) -> None:
-        """Count a failed announcer against each of its addresses, and a failed proxy against all groups."""
+        """Report a failed announcer to each of its addresses, and a failed proxy to the fitness of all groups."""
         if instance.kind is Kind.PROXY:
-            health = Health(reason=reason, shortfall=EVERYTHING, settle_seconds=SETTLE_SECONDS)
+            health = Health(reason=reason, shortfall=TOTAL_LOSS, settle_seconds=SETTLE_SECONDS)
             self.report_for_all(f"proxy {instance.name}", health if reason else Health())
         elif instance.kind is Kind.ANNOUNCER and reason:
             tasks = [it.task for it in self._running.values() if isinstance(it.task, VirtualIPTask)]
@@ -265,7 +282,7 @@ class Reconciler:
             )
 
     def _note_earlier_failures(self, task: VirtualIPTask, announcers: Iterable[str]) -> None:
-        """Count failed announcers against a new or edited address: a refused announcer reports no second failure."""
+        """Report earlier failures of announcers to a new or edited address: a permanent failure is not repeated."""
         for name in announcers:
             running = self._running.get(service_key(Kind.ANNOUNCER, name))
             if running is not None and isinstance(running.task, ServiceTask) and running.task.failure:
@@ -291,15 +308,15 @@ class Reconciler:
         return election.why_nobody_leads(group) if supports(election, SupportsReasons) else ""
 
     async def relieve(self) -> None:
-        """Let other nodes take over this node's groups before the withdrawal, where the elections can; bounded."""
+        """Transfer this node's groups to other nodes before a stop, if the elections support that; has a timeout."""
         with move_on_after(max(TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP * len(self._states))):
             for wanted in (Kind.ANNOUNCER, Kind.ELECTION):
                 async with create_task_group() as tg:
                     for kind, name, task in self.services():
                         if kind is wanted and supports(service := task.service, SupportsRelief):
-                            tg.start_soon(_relieve, f"{kind.value} {name}", service)
+                            tg.start_soon(_transfer_groups_of, f"{kind.value} {name}", service)
         if not self.leads:
-            await sleep(self._takeovers.rest_seconds)
+            await sleep(self._mover.idle_seconds_left)
 
     @property
     def leads(self) -> bool:
@@ -324,17 +341,17 @@ class Reconciler:
         running = self._running.pop(key)
         if isinstance(running.task, ListenerTask):
             running.task.leave()  # closes at once and drains by itself; the next configuration does not wait for it
-            self._report_unbound(key[1], Health())
+            self._report_unbound(name_of(key), Health())
             self._leaving = [leaving for leaving in self._leaving if not leaving.done.is_set()] + [running]
             return
         await running.stop()
         if gone and isinstance(running.task, VirtualIPTask):
             running.task.forget()
-            del self._bound[key[1]]
+            del self._bound[name_of(key)]
         if gone and isinstance(running.task, NodeCheckTask):
             running.task.forget()
         if gone and isinstance(running.task, GroupTask):
-            del self._states[key[1]]
+            del self._states[name_of(key)]
 
     def _update(self, key: Key, unit: Unit) -> None:
         running = self._running[key]
@@ -350,7 +367,7 @@ class Reconciler:
                 raise AssertionError(f"{key} is never updated in place")
 
     async def _replace(self, tg: TaskGroup, key: Key, unit: Unit) -> None:
-        """Raise the new address, then withdraw the old one; the group's candidacy goes on all the while."""
+        """Assign the new address, then withdraw the old one; the group's candidacy continues all the while."""
         old = self._running.pop(key)
         assert isinstance(unit, VipUnit)
         assert isinstance(old.task, VirtualIPTask)
@@ -366,31 +383,35 @@ class Reconciler:
             await old.stop()  # also if the node stops meanwhile: `_stop_all` does not know the old task
 
     async def _stop_all(self) -> None:
-        """Stop candidacies, which silences and releases; then addresses, unbound listeners, which drain, services."""
+        """Stop all units in order: candidacies, addresses, unbound listeners, services.
+
+        Stopping a candidacy silences its addresses and releases its lease. Unbound listeners drain their connections.
+        """
         was_leading = self.leads
-        for rank in (("group",), ("vip", "agent", "check"), ("listener",), ("service",)):
-            keys = [key for key in self._running if key[0] in rank]
-            leaving = self._leaving if "listener" in rank else []
+        for kinds in (("group",), ("vip", "agent", "check"), ("listener",), ("service",)):
+            keys = [key for key in self._running if type_of(key) in kinds]
+            leaving = self._leaving if "listener" in kinds else []
             for running in leaving:
                 if isinstance(running.task, ListenerTask):
                     running.task.cut(STOP_DRAIN_SECONDS)
-            async for key in in_turns(keys, PER_TURN if "group" in rank else TASKS_PER_TURN):  # this node still votes
-                if isinstance(task := self._running[key].task, ListenerTask):
+            async for key in in_turns(keys, PER_TURN if "group" in kinds else TASKS_PER_TURN):  # this node still votes
+                task = self._running[key].task
+                if isinstance(task, ListenerTask):
                     task.leave(STOP_DRAIN_SECONDS)
                 else:
                     self._running[key].cancel()
             for running in (*leaving, *(self._running.pop(key) for key in keys)):
                 await running.done.wait()
-            if "group" in rank and was_leading:
-                await sleep(max(REST_SECONDS, self._takeovers.rest_seconds))
-            if "vip" in rank:
+            if "group" in kinds and was_leading:
+                await sleep(max(REST_SECONDS, self._mover.idle_seconds_left))
+            if "vip" in kinds:
                 self._released()
 
     def _task(self, unit: Unit) -> Task:
         match unit:
             case ResolvedInstance() as instance:
                 slot = self._slots[service_key(instance.kind, instance.name)]
-                inside = self._inside(instance.kind, instance.name)
+                inside = self._while_open(instance.kind, instance.name)
                 report_failure = partial(self._report_failed_service, instance)
                 return ServiceTask(
                     instance, slot, self._host, self._context, inside=inside, report_failure=report_failure
@@ -423,7 +444,7 @@ class Reconciler:
                     self._report_unbound(listener.name, health)
 
                 listener = ListenerTask(
-                    self._weigh(balancer), None, self._proxy(balancer), self._context, report=report
+                    self._apply_drained_weights(balancer), None, self._proxy(balancer), self._context, report=report
                 )
                 return listener
             case AgentItem() as agent:
@@ -431,9 +452,11 @@ class Reconciler:
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)
 
     def _listeners_of(self, unit: VipUnit) -> tuple[BoundListener, ...]:
-        return tuple(BoundListener(balancer=self._weigh(it), proxy=self._proxy(it)) for it in unit.balancers)
+        return tuple(
+            BoundListener(balancer=self._apply_drained_weights(it), proxy=self._proxy(it)) for it in unit.balancers
+        )
 
-    def _weigh(self, balancer: LoadBalancer) -> LoadBalancer:
+    def _apply_drained_weights(self, balancer: LoadBalancer) -> LoadBalancer:
         """Return a load balancer in which the drained backends have the weight 0."""
         if not (drained := self._host.drained_backends.names):
             return balancer
@@ -442,10 +465,12 @@ class Reconciler:
 
     async def _follow_drained_backends(self) -> None:
         drained = self._host.drained_backends
-        text, names = drained.text.value, drained.names
+        text = drained.text.value
+        names = drained.names
         while True:
             text = await drained.text.wait_for_change(text)
-            changed, names = names ^ drained.names, drained.names
+            changed = names ^ drained.names
+            names = drained.names
             async for key in in_turns(tuple(self._running), CHEAP_PER_TURN):
                 if (running := self._running.get(key)) and not changed.isdisjoint(map(str, backends_of(running.unit))):
                     self._update(key, running.unit)
@@ -459,8 +484,8 @@ class Reconciler:
         return self._slots[service_key(Kind.PROXY, balancer.proxy)]
 
 
-async def _relieve(what: str, service: SupportsRelief) -> None:
+async def _transfer_groups_of(what: str, service: SupportsRelief) -> None:
     try:
         await service.relieve()
-    except Exception:  # the stop goes on without it
-        logger.exception("%s cannot be relieved", what)
+    except Exception:  # the stop continues without it
+        logger.exception("%s failed to transfer its groups before the stop", what)

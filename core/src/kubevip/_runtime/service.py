@@ -36,7 +36,7 @@ _POLL_SECONDS = 0.01
 
 
 class ServiceTask:
-    """Keep an instance open and in its slot until cancelled.
+    """Keeps an instance of a provider open, and publishes it in its slot, until cancelled.
 
     `settled` is set when the service opened, failed for the first time or ended; `refused` is the error if trying again
     cannot help. `inside(service)` runs while the service is open; by default the task only waits.
@@ -56,17 +56,23 @@ class ServiceTask:
         self.settled = Event()
         self.refused: BaseException | None = None
         self.failure = ""
-        self._instance, self._slot, self._report_failure = instance, slot, report_failure
-        self._store, self._rng, self._inside = context.store, context.rng, inside
-        self._handed_over, self._adopting = context.handed_over, context.adopting
+        self._instance = instance
+        self._slot = slot
+        self._report_failure = report_failure
+        self._store = context.store
+        self._rng = context.rng
+        self._inside = inside
+        self._handed_over = context.handed_over
+        self._adopting = context.adopting
         self._host = evolve(host, note_interruption=partial(context.interruptions.note, instance))
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
 
     def reconfigure(self, instance: ResolvedInstance) -> bool:
-        """Offer a changed configuration to the open service; return whether it goes on with it."""
+        """Offer a changed configuration to the open service; return whether it was applied without a restart."""
         if self._apply_config is None or self.service is None or instance.provider is not self._instance.provider:
             return False
-        if is_taken := self._apply_config(instance.config):
+        is_taken = self._apply_config(instance.config)
+        if is_taken:
             self._instance = instance
         return is_taken
 
@@ -79,13 +85,13 @@ class ServiceTask:
         return self._slot.content.value
 
     @property
-    def _what(self) -> str:
+    def _label(self) -> str:
         return f"{self._instance.kind.value} {self._instance.name}"
 
     async def run(self) -> None:
-        """Keep the service open until cancelled; its users have let go before it closes."""
+        """Keep the service open until cancelled. All work that uses the service stops before it closes."""
         try:
-            await supervise(self._what, self._open, failed=self._failed, rng=self._rng)
+            await supervise(self._label, self._open, failed=self._failed, rng=self._rng)
         finally:
             if self.failure:
                 self._report_failure("")
@@ -94,7 +100,7 @@ class ServiceTask:
             self._store.touch()
 
     async def _open(self) -> None:
-        """Keep the service open; its own tasks run until its users have let go, also when this is cancelled."""
+        """Keep the service open. Even after a cancellation, its tasks run until all users of the slot have stopped."""
         scope = CancelScope()
         async with create_task_group() as tg:
             tg.start_soon(self._stay_open, scope)
@@ -107,9 +113,10 @@ class ServiceTask:
     async def _stay_open(self, scope: CancelScope) -> None:
         key = self._instance.kind.value, self._instance.name
         with scope:
-            self._show("opening")
-            # After an upgrade an election must give no address away that no announcer here could silence yet.
-            while key[0] == Kind.ELECTION.value and any(kind == Kind.ANNOUNCER.value for kind, _ in self._handed_over):
+            self._update_status("opening")
+            # After an upgrade the announcers must open first. Otherwise an election could give away an address that no
+            # announcer can silence yet.
+            while self._instance.kind is Kind.ELECTION and self._has_unopened_announcers():
                 await sleep(_POLL_SECONDS)
             self._apply_config = None
             host = evolve(self._host, handed_over=self._handed_over.get(key), on_reconfigure=self._on_reconfigure)
@@ -117,11 +124,11 @@ class ServiceTask:
                 scope.shield = True  # only opening may be cut short
                 if self._handed_over.pop(key, None) is not None and isinstance(service, SupportsBatches):
                     self._adopting.append(service)
-                logger.debug("%s is open", self._what)
+                logger.debug("%s is open", self._label)
                 if self.failure:
                     self._report_failure("")
                 self.failure = ""
-                self._show("open")
+                self._update_status("open")
                 self._slot.put(service)
                 self.settled.set()
                 try:
@@ -133,16 +140,21 @@ class ServiceTask:
                     if service in self._adopting:
                         self._adopting.remove(service)
 
+    def _has_unopened_announcers(self) -> bool:
+        """Return whether an announcer of the previous version has not been opened by this version yet."""
+        return any(kind == Kind.ANNOUNCER.value for kind, _ in self._handed_over)
+
     def _failed(self, error: BaseException) -> None:
         if is_permanent(error):
             self.refused = causes(error)[0]
-        self._show("failed" if self.refused else "waiting", describe_error(error))
-        self.failure = f"{self._what}: {describe_error(error)}"
+        self._update_status("failed" if self.refused else "waiting", describe_error(error))
+        self.failure = f"{self._label}: {describe_error(error)}"
         self._report_failure(self.failure)
         self.settled.set()
 
-    def _show(self, state: str, problem: str = "") -> None:
-        name, kind = self._instance.name, self._instance.kind.value
+    def _update_status(self, state: str, problem: str = "") -> None:
+        name = self._instance.name
+        kind = self._instance.kind.value
         self._store.services[kind, name] = ServiceStatus(
             kind=kind, name=name, provider=self._instance.provider.name, state=state, problem=problem
         )
@@ -155,8 +167,8 @@ class ServiceTask:
             return {}
         try:
             return dict(service.status()) | ({} if self._instance.provider.is_exclusive else {"is_exclusive": False})
-        except Exception as error:  # a failure stays with its service: it is asked on a signal, too
-            logger.exception("%s cannot say how it does", self._what)
+        except Exception as error:  # a plugin's bug must not crash the node, which also calls this on a signal
+            logger.exception("%s cannot report its status", self._label)
             return {"problem": describe_error(error)}
 
 
@@ -164,11 +176,14 @@ class AgentTask:
     """Run one agent until cancelled; `campaign` is that of its group, None = on every node."""
 
     def __init__(self, agent: AgentItem, slot: Slot[Agent], campaign: Campaign | None, context: Context) -> None:
-        self._agent, self._slot, self._campaign = agent, slot, campaign
-        self._store, self._rng = context.store, context.rng
+        self._agent = agent
+        self._slot = slot
+        self._campaign = campaign
+        self._store = context.store
+        self._rng = context.rng
 
     async def run(self) -> None:
-        """Run the agent whenever this node has its turn, until cancelled."""
+        """Run the agent until cancelled; an agent with a group runs only while this node leads that group."""
         work = partial(self._slot.while_filled, self._work)
         body = work if self._campaign is None else partial(self._campaign.while_leading, lambda tenure: work())
         try:

@@ -1,7 +1,7 @@
-"""A slot holds an open service or a current tenure, or None; work that depends on the content unwinds before it goes.
+"""A slot holds something that other tasks depend on, such as an open service or the current tenure.
 
-The owner of a slot waits until every user has let go of the old content. The slot outlives its content, so users need
-no restart with it.
+When the content is replaced, the slot cancels all work that uses the old content, and the owner waits until that work
+has finished. The slot outlives its content, so its users continue with the next content and need no restart.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ class Slot(Generic[T]):
         """Replace the content: cancel the users of the old one, and wake the users that wait."""
         wakeups: list[Callable[[], object]] = [scope.cancel for scope in self._using]
         if content is not None:
-            wakeups += [turn.set for turn in self._waiting]
+            wakeups += [filled.set for filled in self._waiting]
             self._waiting.clear()
         if self._queue is not None:
             self._queue.call_now_or_soon(wakeups)
         else:
             for wake in wakeups:
                 wake()
-        self.content.set(content)  # last, so that the users go on before mere readers
+        self.content.set(content)  # last, so that the users continue before mere readers
 
     async def while_filled(self, guarded: Callable[[T], Awaitable[None]], test: Callable[[T], bool] = _always) -> None:
         """Run `guarded(content)` for each content that passes `test`; cancel it when the content goes.
@@ -65,7 +65,7 @@ class Slot(Generic[T]):
                 try:
                     await guarded(content)
                     if self.content.value is content:
-                        await checkpoint()  # cancelled meanwhile = unwound
+                        await checkpoint()  # raises if the scope was cancelled meanwhile, which is a normal end
                         raise RuntimeError("guarded work ended although what it depends on is still there")
                 finally:
                     del self._using[scope]
@@ -73,7 +73,7 @@ class Slot(Generic[T]):
                         self._unused.set()
 
     async def unwound(self) -> None:
-        """Wait, also under cancellation, until no guarded body is left; bounded by the grace of each."""
+        """Wait until all guarded functions have finished, even if cancelled. Each has its own grace period."""
         while self._using:
             if self._unused is None or self._unused.is_set():  # several may wait
                 self._unused = Event()
@@ -81,19 +81,19 @@ class Slot(Generic[T]):
                 await self._unused.wait()
 
     async def empty(self) -> None:
-        """Take the content away and wait, also under cancellation, until its users have let go."""
+        """Remove the content and wait, even when cancelled, until all work that used it has stopped."""
         self.put(None)
         await self.unwound()
 
     async def _wait_for_content(self, test: Callable[[T], bool]) -> T:
-        """Return the first content that passes `test`; it is still there when the caller goes on."""
+        """Return the first content that passes `test`; it is still there when the caller continues."""
         if self.content.value is not None:  # else waiting is a checkpoint
             await checkpoint()
         while (content := self.content.value) is None or not test(content):
-            turn = Event()
-            self._waiting[turn] = None
+            filled = Event()
+            self._waiting[filled] = None
             try:
-                await turn.wait()
+                await filled.wait()
             finally:
-                self._waiting.pop(turn, None)
+                self._waiting.pop(filled, None)
         return content

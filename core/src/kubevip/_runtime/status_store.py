@@ -27,10 +27,10 @@ V = TypeVar("V")
 #: Changes that come closer together than this are published as one.
 PUBLISH_SECONDS = 0.1
 
-#: The store publishes the changes of a takeover when it is over: no reader needs them sooner.
+#: The store publishes the changes of a failover when it is over: no reader needs them sooner.
 SETTLE_SECONDS = 0.01
 
-#: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.
+#: A snapshot reads every group. The delay grows with their number, so that snapshots use little of the CPU time.
 SECONDS_PER_GROUP = 0.0003
 
 
@@ -62,7 +62,8 @@ class StatusStore:
     """The state of all items of this process, by name."""
 
     def __init__(self, *, node: str, instance: str) -> None:
-        self.node, self._instance = node, instance
+        self.node = node
+        self._instance = instance
         self.services: dict[tuple[str, str], ServiceStatus] = {}
         self.groups: dict[str, Callable[[], GroupStatus]] = {}
         self.vips: Rows[str, VipStatus] = Rows()
@@ -79,7 +80,8 @@ class StatusStore:
 
     def report_configuration(self, problems: tuple[Problem, ...], digest: str) -> None:
         """Store the problems and the digest of the current configuration."""
-        self.problems, self.config_digest = problems, digest
+        self.problems = problems
+        self.config_digest = digest
         self.touch()
 
     def snapshot(self) -> Snapshot:
@@ -87,9 +89,9 @@ class StatusStore:
         return self._snapshot_with(tuple(status() for status in self.groups.values()))
 
     async def take_snapshot(self) -> Snapshot:
-        """Return a snapshot; other tasks have their turns while this looks at many groups."""
-        looks = in_turns(tuple(self.groups.values()), CHEAP_PER_TURN)
-        return self._snapshot_with(tuple([status() async for status in looks]))
+        """Return a snapshot, and let other tasks run while reading many groups."""
+        readers = in_turns(tuple(self.groups.values()), CHEAP_PER_TURN)
+        return self._snapshot_with(tuple([status() async for status in readers]))
 
     def _snapshot_with(self, groups: tuple[GroupStatus, ...]) -> Snapshot:
         agents = tuple(status for (kind, _), status in self.services.items() if kind == "agent")
@@ -108,7 +110,7 @@ class StatusStore:
 
     @property
     def has_many_addresses(self) -> bool:
-        """Whether the log sums up the addresses of a takeover, and has no line for each."""
+        """Whether the log sums up the addresses of a failover, and has no line for each."""
         return len(self.vips.now) > FEW
 
     def count_items(self) -> int:

@@ -36,12 +36,12 @@ def describe_error(error: BaseException) -> str:
 
 
 def is_permanent(error: BaseException) -> bool:
-    """Say whether trying again cannot help."""
+    """Return whether trying again cannot help."""
     return all(isinstance(cause, Permanent) for cause in causes(error))
 
 
 def is_awaited(error: BaseException) -> bool:
-    """Say whether the error is a lack of this machine that may end at any time."""
+    """Return whether the error means that this machine lacks something that may appear at any time."""
     return all(isinstance(cause, Awaited) for cause in causes(error))
 
 
@@ -50,14 +50,15 @@ async def supervise(
 ) -> None:
     """Run `body` until it returns or this is cancelled; start it again when it raises.
 
-    A permanent error is final: it is reported and then nothing happens until cancelled. After an `Awaited` error the
-    body is tried once a second; else pauses grow, until a run outlasts the next one. The same error in a row is logged
-    once; after such a run it is logged again. An error while being cancelled is logged and not raised.
+    A permanent error is reported, and the body is not started again. After an `Awaited` error the body is retried once
+    a second. After other errors the pause grows exponentially, and is reset when a run lasts longer than the next
+    pause. A repeated error is logged only once until that reset. An error during cancellation is logged and not raised.
 
     :param what: the task's name in the log: "vip api4".
     :param failed: receives each error, before the pause; the task is down from then on.
     """
-    backoff, last = Backoff(), ""
+    backoff = Backoff()
+    last = ""
     while True:
         started = current_time()
         try:

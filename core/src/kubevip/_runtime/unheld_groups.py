@@ -1,8 +1,8 @@
-"""Logs the addresses without a holder, the reason, and the end of that state.
+"""Logs when a group has no holder, why, and when it has a holder again.
 
-Clients notice it, so it is a warning. A holder that lost a group logs that a moment later, when it knows which peers it
-hears. An unknown holder is logged only when that lasts: most takeovers are over in a moment. Groups with the same
-outcome at the same time share one line.
+Clients notice a missing holder, so the line is a warning. A node that lost a group logs the loss a moment later, when
+it knows which peers still respond. An unknown holder is logged only after some seconds, because most failovers finish
+sooner. Groups with the same outcome at the same time share one line.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ logger = logging.getLogger("kubevip.leadership")
 #: A lost group is logged after this time: dead peers have missed some heartbeats by then.
 LOST_SECONDS = 0.4
 
-#: A group is logged when no holder has been known for so long.
+#: A group is logged when no holder has been known for this long.
 UNKNOWN_SECONDS = 5.0
 
 #: The reason logged for a lost group when its election gives none.
@@ -34,8 +34,8 @@ LAPSED = "its lease ran out before it was renewed"
 #: Thousands of groups change hands one after the other; the log gathers the changes at this interval.
 GATHER_SECONDS = 0.1
 
-#: So many names or addresses are listed; more are counted.
-MOST_LISTED = 3
+#: This many names or addresses are listed; more are counted.
+MAX_LISTED = 3
 
 
 @define(kw_only=True, eq=False)
@@ -61,7 +61,7 @@ class _UnheldGroup:
 class Outcome:
     """The outcome for some groups: `holder` has them now (None: unknown); `reason` may be empty.
 
-    `seconds` is set when a holder is known again: for so long there was none.
+    `seconds` is set when a holder is known again, and says how long the group had no holder.
     """
 
     is_lost: bool = False
@@ -82,10 +82,11 @@ class UnheldGroupsLog:
         node: str = "",
         notify: Callable[..., None] = ignore_event,
     ) -> None:
-        self._addresses_of, self._node = addresses_of, node
+        self._addresses_of = addresses_of
+        self._node = node
         self._notify = notify
-        self._open: dict[str, _UnheldGroup] = {}
-        self._over: defaultdict[Outcome, list[str]] = defaultdict(list)
+        self._unheld: dict[str, _UnheldGroup] = {}
+        self._recovered: defaultdict[Outcome, list[str]] = defaultdict(list)
         self._changed = Event()
 
     def follow(
@@ -97,27 +98,27 @@ class UnheldGroupsLog:
         :param is_lost: whether this node held the group until now, and did not mean to give it away.
         :param cause: why this node lost the group, if that is known now.
         """
-        if is_lost or (holder is None and group not in self._open):
-            self._open[group] = _UnheldGroup(since=current_time(), explain=explain, is_lost=is_lost, cause=cause)
-        if (unheld := self._open.get(group)) is None:
+        if is_lost or (holder is None and group not in self._unheld):
+            self._unheld[group] = _UnheldGroup(since=current_time(), explain=explain, is_lost=is_lost, cause=cause)
+        if (unheld := self._unheld.get(group)) is None:
             return
         if holder is None or (unheld.is_lost and not unheld.is_logged):
             unheld.holder = holder
         else:
-            del self._open[group]
+            del self._unheld[group]
             if not unheld.is_logged:
                 return
-            self._over[Outcome(holder=holder, seconds=max(1, round(current_time() - unheld.since)))].append(group)
+            self._recovered[Outcome(holder=holder, seconds=max(1, round(current_time() - unheld.since)))].append(group)
         self._changed.set()
 
     def forget(self, group: str) -> None:
         """Forget a group that is no longer configured."""
-        self._open.pop(group, None)
+        self._unheld.pop(group, None)
 
     async def run(self) -> None:
         """Write the lines that are due, until cancelled."""
         while True:
-            with move_on_at(min((it.due_at for it in self._open.values() if not it.is_logged), default=None)):
+            with move_on_at(min((it.due_at for it in self._unheld.values() if not it.is_logged), default=None)):
                 await self._changed.wait()
             await sleep(GATHER_SECONDS)
             self._changed = Event()
@@ -132,23 +133,24 @@ class UnheldGroupsLog:
     def _take_due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
         """Yield the outcomes that are due for the log, each with its groups."""
         found: defaultdict[Outcome, list[str]] = defaultdict(list)
-        for group, unheld in tuple(self._open.items()):
+        for group, unheld in tuple(self._unheld.items()):
             if not unheld.is_logged and unheld.due_at <= now:
                 unheld.is_logged = True
                 reason = unheld.cause or unheld.explain() or (LAPSED if unheld.is_lost else "")
                 found[Outcome(is_lost=unheld.is_lost, holder=unheld.holder, reason=reason)].append(group)
                 if unheld.holder is not None:
-                    del self._open[group]
-        over, self._over = self._over, defaultdict(list)
-        yield from over.items()
+                    del self._unheld[group]
+        recovered = self._recovered
+        self._recovered = defaultdict(list)
+        yield from recovered.items()
         yield from found.items()
 
 
 def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
     """Return the line that `node` logs for groups with the same outcome; `addresses` has each group's addresses."""
     held = [address for group in groups for address in addresses.get(group, ())]
-    what = list_some(held, MOST_LISTED) or "its leadership"
-    whose = f"group{'s' if len(groups) > 1 else ''} {list_some(sorted(groups), MOST_LISTED)}"
+    what = list_some(held, MAX_LISTED) or "its leadership"
+    whose = f"group{'s' if len(groups) > 1 else ''} {list_some(sorted(groups), MAX_LISTED)}"
     reason = f": {outcome.reason}" if outcome.reason else ""
     if outcome.seconds is not None:
         return f"{whose}: {outcome.holder} holds {what} now, after {outcome.seconds} s"

@@ -1,13 +1,14 @@
 """The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-The task is the slow part of a takeover. As a rule a batch has raised the address before this task has its turn, and has
-silenced it before this task lets go (`takeovers.py`). The task's state is the place in the code where it waits:
+The task is the slow part of a failover. Usually a batch has assigned the address before this task runs, and has
+silenced the address before this task cleans up (`address_mover.py`). The task has no state variable; its state is the
+place in the code where it waits:
 
     state      waits in           meaning
     ---------  -----------------  ------------------------------------------------------------------------------
     PREPARING  `_with_announcers` an announcer is not open yet, or prepares the address: fence, frames
-    STANDBY    `ready.tenure`     batches may raise the address, so it may answer already; the status says "not held"
-    ENTERING   `_hold`            the listeners listen, then `announce` is entered; it raises what the batch left out
+    STANDBY    `ready.tenure`     batches may assign the address, so it may answer already; the status says "not held"
+    ENTERING   `_hold`            the listeners listen, then `announce` is entered; it assigns what the batch left out
     HOLDING    `_hold`            the status says "held"; the announcers report the address's health
     LEAVING    `_hold`, unwinding the listeners reset their connections, then `announce` is left, last first
     FAILED     `supervise`        the address counts as down on this node, so that a fitter node takes its group
@@ -15,9 +16,9 @@ silenced it before this task lets go (`takeovers.py`). The task's state is the p
     from               to         who            when
     -----------------  ---------  -------------  ---------------------------------------------------------------
     PREPARING          STANDBY    this task      all announcers have prepared the address
-    STANDBY            ENTERING   `Takeovers`    its batch is through, and the tenure is still valid
+    STANDBY            ENTERING   `AddressMover` its batch is through, and the tenure is still valid
     ENTERING           HOLDING    this task      all announcers are entered
-    ENTERING, HOLDING  LEAVING    `Takeovers`    the tenure has ended, and the announcers were told to silence it
+    ENTERING, HOLDING  LEAVING    `AddressMover` the tenure has ended, and the announcers were told to silence it
     ENTERING           LEAVING    an announcer   it refuses the address because the tenure is over: no failure
     LEAVING            STANDBY    this task      the address is withdrawn
     any                PREPARING  an announcer   it closes, for a changed section or after a crash; through LEAVING
@@ -25,12 +26,12 @@ silenced it before this task lets go (`takeovers.py`). The task's state is the p
     FAILED             PREPARING  `supervise`    after a pause of 1 s to 60 s
     any                the end    the reconciler the address has left the configuration; through LEAVING
 
-A lease that ends between the batch and this task's turn leaves the task in STANDBY. The announcers then withdraw the
-address by themselves, and `Takeovers` closes its listeners.
+A lease that ends between the batch and this task's wake-up leaves the task in STANDBY. The announcers then withdraw the
+address by themselves, and `AddressMover` closes its listeners.
 
 A task that stays out of HOLDING for seconds of a tenure, without a failure, has stalled (`leadership/stalls.py`).
 
-The order of LEAVING also holds under hard cancellation, so the resets leave while the address is on its device.
+The order of LEAVING also holds under hard cancellation, so the resets leave while the address is on its interface.
 """
 
 from __future__ import annotations
@@ -49,11 +50,11 @@ from kubevip._contract.health import Health, Level
 from kubevip._contract.snapshot import Outage, VipStatus
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
+from kubevip._runtime.address_mover import ReadyAddress, as_batches
 from kubevip._runtime.bound_listeners import BoundListeners
-from kubevip._runtime.leadership.address_health import Finding, Origin, judge_address
+from kubevip._runtime.leadership.address_health import Finding, Origin, evaluate_address
 from kubevip._runtime.leadership.stalls import Wait
 from kubevip._runtime.supervise import causes, describe_error, supervise
-from kubevip._runtime.takeovers import ReadyAddress, as_batches
 from kubevip.abc import SupportsOptions, SupportsPreparation, SupportsSlowStart
 from kubevip.errors import AddressInUse, AnnounceError
 
@@ -73,10 +74,10 @@ logger = logging.getLogger("kubevip.vip")
 
 
 class VirtualIPTask:
-    """Hold one virtual IP in every tenure of its group, until cancelled.
+    """Holds one virtual IP during every tenure of its group, until cancelled.
 
-    `listeners` may change while the address is held. `settled` is set when the address was raised or failed for the
-    first time in a tenure, `prepared` when it got ready for one or failed to.
+    `listeners` may change while the address is held. `settled` is set when the address is first assigned or first
+    fails. `prepared` is set when all announcers have prepared the address, or one of them has failed.
     """
 
     def __init__(
@@ -88,12 +89,17 @@ class VirtualIPTask:
         fitness: Fitness,
         context: Context,
     ) -> None:
-        self.prepared, self.settled = Event(), Event()
+        self.prepared = Event()
+        self.settled = Event()
         self.listeners = listeners
         self._bound = BoundListeners(vip, listeners, context, self._report_listener)
-        self._vip, self._campaign, self._announcers = vip, campaign, tuple(announcers)
-        self._fitness, self._context = fitness, context
-        self._store, self._observers = context.store, context.observers
+        self._vip = vip
+        self._campaign = campaign
+        self._announcers = tuple(announcers)
+        self._fitness = fitness
+        self._context = context
+        self._store = context.store
+        self._observers = context.observers
         self._part = f"vip {vip.name}"
         self._is_held = self._is_retired = False
         self._standby_healths = [Health()] * len(announcers)
@@ -101,11 +107,11 @@ class VirtualIPTask:
         self._failure: Finding | None = None  # of this task, until the address is prepared again
         self._stall = ""
         self._known_since = current_time()
-        self._last_raised_in: Tenure | None = None
+        self._last_assigned_in: Tenure | None = None
         self._ready: ReadyAddress | None = None
         self._is_ready = False  # every announcer is open and got ready for it
         fitness.expect(self._part, moves_group=vip.moves_group)
-        self._show(is_held=False)
+        self._update_status(is_held=False)
 
     async def run(self) -> None:
         """Hold the address whenever this node leads, until cancelled; the address is withdrawn afterwards."""
@@ -129,7 +135,7 @@ class VirtualIPTask:
                     await supervise(
                         self._part,
                         lambda: self._with_announcers(self._announcers, ()),
-                        failed=self._failed,
+                        failed=self._on_failure,
                         rng=self._context.rng,
                     )
                 finally:
@@ -142,11 +148,12 @@ class VirtualIPTask:
             self._is_retired = True  # a queued `note_failed_announcer` would count against the group for ever
 
     def reconfigure(self, vip: VirtualIP) -> bool:
-        """Offer edited options to their announcers; return whether the address goes on without a restart."""
+        """Offer edited options to their announcers; return whether the address continues without a restart."""
         if not self._is_ready or evolve(self._vip, options=vip.options, moves_group=vip.moves_group) != vip:
             return False
         for name, slot in zip(vip.announcers, self._announcers, strict=True):
-            announcer, is_same = slot.content.value, vip.options.get(name) == self._vip.options.get(name)
+            announcer = slot.content.value
+            is_same = vip.options.get(name) == self._vip.options.get(name)
             if not is_same and not (supports(announcer, SupportsOptions) and announcer.change_options(vip)):
                 return False
         self._vip = vip
@@ -154,7 +161,7 @@ class VirtualIPTask:
         return True
 
     def retire(self) -> None:
-        """Leave the status and the group's fitness to the successor of the same name, from now on."""
+        """Stop updating the status and the group's fitness, because a new task with the same name does that now."""
         for name in self._bound.names:  # the successor may lack some
             self._report_listener(name, None)
         self._is_retired = True
@@ -165,11 +172,11 @@ class VirtualIPTask:
         self._store.touch()
 
     def note_failed_announcer(self, name: str, reason: str) -> None:
-        """Count the address as down, if it needs that announcer and the announcer is still closed."""
+        """Mark the address as down, if it needs that announcer and the announcer is still closed."""
         slot = dict(zip(self._vip.announcers, self._announcers, strict=False)).get(name)
         if slot is not None and slot.content.value is None and not self._is_retired:
             self._is_ready = False
-            self._failure = Finding(Health(level=Level.FAILED, reason=reason), Origin.FORESEEN)
+            self._failure = Finding(Health(level=Level.FAILED, reason=reason), Origin.KNOWN_IN_ADVANCE)
             self._publish_health()
 
     def find_wait(self) -> Wait | None:
@@ -177,14 +184,15 @@ class VirtualIPTask:
         tenure = self._campaign.tenure.value
         if tenure is None or self._is_retired:
             return None
-        if (ready := self._ready) and ready.raised_in is tenure and ready.tenure.content.value is not tenure:
-            return None  # a batch has raised it, and this task waits for its turn in the queue
+        if (ready := self._ready) and ready.assigned_in is tenure and ready.tenure.content.value is not tenure:
+            return None  # a batch has assigned the address, and this task is still in the work queue
         services: Sequence[object]
-        if self._is_held and self._last_raised_in is tenure:
+        if self._is_held and self._last_assigned_in is tenure:
             if (listener := self._bound.find_waiting()) is None:
                 return None
-            what, services = f"its listener {listener.balancer.name}", [listener.proxy.content.value]
-        elif (finding := self._judge()) is not None and finding.health.level is Level.FAILED:
+            what = f"its listener {listener.balancer.name}"
+            services = [listener.proxy.content.value]
+        elif (finding := self._evaluate_health()) is not None and finding.health.level is Level.FAILED:
             return None
         else:
             what = f"one of its announcers ({', '.join(self._vip.announcers)})"
@@ -193,7 +201,7 @@ class VirtualIPTask:
         return Wait(tenure, self._vip.name, what, extra_seconds)
 
     def note_stall(self, reason: str) -> None:
-        """Count the address as stalled, or no longer; see `stalls.Watched`."""
+        """Mark the address as stalled, or as recovered; see `stalls.Watched`."""
         self._stall = reason
         self._publish_health()
 
@@ -201,7 +209,8 @@ class VirtualIPTask:
         """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
 
         async def with_next(announcer: Announcer) -> None:
-            self._is_ready, with_this = False, (*opened, announcer)
+            self._is_ready = False
+            with_this = (*opened, announcer)
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
             async with ready as standby_health:
                 with self._following(len(opened), standby_health):
@@ -214,18 +223,18 @@ class VirtualIPTask:
         self.prepared.set()
         self._publish_health()
         ready = self._ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
-        with self._campaign.takeovers.ready(ready):
+        with self._campaign.mover.ready(ready):
             try:
                 await ready.tenure.while_filled(partial(self._hold, opened, ready), test=self._is_leading)
             finally:
-                await self._bound.close()  # a batch may have opened them before this task had its turn
+                await self._bound.close()  # a batch may have opened the listeners before this task ran
 
     def _is_leading(self, tenure: Tenure) -> bool:
         return self._campaign.tenure.value is tenure and tenure.remaining_seconds > 0
 
     @contextmanager
     def _following(self, index: int, standby_health: Latest[Health] | None) -> Generator[None]:
-        """Count the reports of announcer `index` on the prepared address, while the body runs."""
+        """Track the reports of announcer `index` about the prepared address, while the body runs."""
         if not isinstance(standby_health, Latest):
             yield
             return
@@ -243,8 +252,9 @@ class VirtualIPTask:
             self._standby_healths[index] = Health()
 
     async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress, tenure: Tenure) -> None:
-        """Hold the address until cancelled. Its announcers raise it now, if its batch has left it out."""
-        announcing, is_over = CancelScope(shield=True), False
+        """Hold the address until cancelled. Its announcers assign it now, if its batch has left it out."""
+        announcing = CancelScope(shield=True)
+        is_over = False
 
         healths = self._held_healths
         self._context.stalls.wake()
@@ -254,7 +264,7 @@ class VirtualIPTask:
             self._publish_health()
 
         async def close_listeners_first() -> None:
-            """Take a cancellation in place of the announcers, so the listeners close while the address is there."""
+            """Receive the cancellation before the announcers do, so listeners close while the address is assigned."""
             nonlocal is_over
             try:
                 await sleep_forever()
@@ -268,7 +278,7 @@ class VirtualIPTask:
         try:
             async with create_task_group() as tg:
                 tg.start_soon(close_listeners_first)
-                with announcing:  # in this task, so that a takeover need not wait for another one to begin
+                with announcing:  # in this task, so that a failover need not wait for another one to begin
                     await self._bound.listen(tenure)
                     async with AsyncExitStack() as stack:  # one task enters and leaves it, so the order is fixed
                         entered: list[float] = []
@@ -281,35 +291,35 @@ class VirtualIPTask:
                             if healths[index] is None:  # it has entered without a complaint
                                 report(index, Health())
                         if not is_over:
-                            if ready.raised_in is tenure:  # before this task had its turn
-                                entered[:] = ready.raised_at
+                            if ready.assigned_in is tenure:  # a batch assigned the address before this task ran
+                                entered[:] = ready.assigned_at
                             self._bound.relay()
-                            self._raised(tenure, entered)
+                            self._record_announcement(tenure, entered)
                         await sleep_forever()
         except* AnnounceError:
             if self._is_leading(tenure):
                 raise
-            # the address was not raised because the tenure ended meanwhile, which is no failure
+            # The address was not assigned because the tenure ended meanwhile, which is not a failure.
         finally:
             if self._is_held:
                 self._campaign.flush_reports()
                 logger.log(self._log_level, "withdrawn vip=%s address=%s", self._vip.name, self._vip.address)
                 self._observers.notify("withdrawn", f"{self._vip.address} withdrawn", vip=self._vip.name)
-            self._show(is_held=False)
+            self._update_status(is_held=False)
             if not self._is_retired:
                 self._fitness.lowered(self._part)
             self._held_healths = [None] * len(announcers)  # the problems of this tenure say nothing about the next
             self._publish_health()
         await sleep_forever()  # until the ended tenure leaves the slot
 
-    def _raised(self, tenure: Tenure, entered: Sequence[float]) -> None:
+    def _record_announcement(self, tenure: Tenure, entered: Sequence[float]) -> None:
         outage = None if self._is_late(tenure) else _outage(tenure, entered)
         if not self._is_retired:
             why = tenure.cause.why if tenure.cause is not None else ""
-            shown = self._store.vips[self._vip.name]
-            self._store.vips[self._vip.name] = evolve(shown, why=why, last_outage=outage or shown.last_outage)
+            row = self._store.vips[self._vip.name]
+            self._store.vips[self._vip.name] = evolve(row, why=why, last_outage=outage or row.last_outage)
             self._fitness.raised(self._part)
-        self._last_raised_in = tenure
+        self._last_assigned_in = tenure
         self._campaign.flush_reports()
         self._context.failovers.note_address(tenure.group, outage.parts if outage is not None else ())
         logger.log(
@@ -327,7 +337,7 @@ class VirtualIPTask:
             group=tenure.group,
             outage_ms=outage.parts if outage is not None else (),
         )
-        self._show(is_held=True)
+        self._update_status(is_held=True)
         self.settled.set()
 
     @property
@@ -336,21 +346,21 @@ class VirtualIPTask:
         return logging.DEBUG if self._store.has_many_addresses else logging.INFO
 
     def _is_late(self, tenure: Tenure) -> bool:
-        """Return whether the address is younger than the tenure, or was up in it before: then no takeover ended."""
-        return self._known_since > tenure.began_at or self._last_raised_in is tenure
+        """Return whether the address was configured during this tenure or was already up in it: no outage has ended."""
+        return self._known_since > tenure.began_at or self._last_assigned_in is tenure
 
-    def _judge(self) -> Finding | None:
+    def _evaluate_health(self) -> Finding | None:
         """Return the health of the address, apart from a stall; None while the announcers prepare it."""
         if self._failure is not None or not self._is_ready:
             return self._failure
         tenure = self._campaign.tenure.value
         is_exclusive = tenure is not None and not tenure.needs_probes
-        return judge_address(self._standby_healths, self._held_healths, is_exclusive=is_exclusive)
+        return evaluate_address(self._standby_healths, self._held_healths, is_exclusive=is_exclusive)
 
     def _publish_health(self) -> None:
         """Pass the current health to the group's fitness and to the status. Call it after any change of the facts."""
         stall = Finding(Health(level=Level.FAILED, reason=self._stall), Origin.STALLED) if self._stall else None
-        if self._is_retired or (finding := stall or self._judge()) is None:
+        if self._is_retired or (finding := stall or self._evaluate_health()) is None:
             return
         health, origin = finding
         if origin is Origin.REPORTED:
@@ -358,44 +368,44 @@ class VirtualIPTask:
         elif origin is Origin.STALLED:
             self._fitness.report_stall(self._part, health.reason)
         else:
-            self._fitness.refuse(self._part, health.reason, is_foreseen=origin is Origin.FORESEEN)
-        self._show_health(health)
+            self._fitness.refuse(self._part, health.reason, is_known_in_advance=origin is Origin.KNOWN_IN_ADVANCE)
+        self._update_status_health(health)
 
-    def _failed(self, error: BaseException) -> None:
+    def _on_failure(self, error: BaseException) -> None:
         is_in_use = any(isinstance(it, AddressInUse) for it in causes(error))
         health = Health(level=Level.FAILED, reason=describe_error(error), is_in_use=is_in_use)
-        self._failure = Finding(health, Origin.TRIED if self._is_ready else Origin.FORESEEN)
+        self._failure = Finding(health, Origin.TRIED if self._is_ready else Origin.KNOWN_IN_ADVANCE)
         self._publish_health()
         self.prepared.set()
         self.settled.set()
 
-    def _show_health(self, health: Health) -> None:
-        if (shown := self._store.vips.get(self._vip.name)) is not None and shown.health != health:
-            self._store.vips[self._vip.name] = evolve(shown, health=health)
+    def _update_status_health(self, health: Health) -> None:
+        if (row := self._store.vips.get(self._vip.name)) is not None and row.health != health:
+            self._store.vips[self._vip.name] = evolve(row, health=health)
             self._store.touch()
-            if shown.health.level is not health.level:
+            if row.health.level is not health.level:
                 level = health.level.name.lower()
                 self._observers.notify("health", health.reason or "is well", vip=self._vip.name, level=level)
 
-    def _show(self, *, is_held: bool) -> None:
+    def _update_status(self, *, is_held: bool) -> None:
         self._is_held = is_held
         if self._is_retired:
             return
-        shown = self._store.vips.get(self._vip.name)
+        row = self._store.vips.get(self._vip.name)
         self._store.vips[self._vip.name] = VipStatus(
             name=self._vip.name,
             address=self._vip.address,
             group=self._vip.group,
             is_held=is_held,
             held_since=time.time() if is_held else None,  # noqa: TID251 -- shown to people, decides nothing
-            why=shown.why if shown is not None and is_held else "",
-            last_outage=shown.last_outage if shown is not None else None,
-            health=shown.health if shown is not None else Health(),
+            why=row.why if row is not None and is_held else "",
+            last_outage=row.last_outage if row is not None else None,
+            health=row.health if row is not None else Health(),
         )
         self._store.touch()
 
     def _report_listener(self, name: str, health: Health | None) -> None:
-        """Count a listener's health for the group's fitness; None: the listener is gone."""
+        """Report a listener's health to the group's fitness; None means that the listener is gone."""
         part = f"listener {name} of {self._part}"  # the load balancer may be bound to a sibling, too
         if self._is_retired:
             return

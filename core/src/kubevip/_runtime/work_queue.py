@@ -1,8 +1,8 @@
 """The queue that spreads the work for thousands of addresses over many turns of the event loop.
 
-It has two priorities. Urgent work, which the network waits for, comes first, some in every turn. Deferred work comes in
-turns with pauses, and never during a takeover: the log, observers and the status, and the tasks that hold raised
-addresses or take silent ones off.
+The queue has two priorities. Urgent work is work that clients wait for; some of it runs in every iteration. Deferred
+work runs in portions with pauses between them, and never during a failover. It includes logging, notifying observers,
+updating the status, and waking the tasks that hold assigned addresses or remove silenced addresses.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class WorkQueue:
     def __init__(self) -> None:
         self._urgent: deque[Call] = deque()
         self._deferred: deque[tuple[Call, int]] = deque()  # each with its cost, in cheap calls
-        self._deferred_at = -math.inf  # when the deferred calls go on
+        self._deferred_at = -math.inf  # when the deferred calls continue
         self._changed = Event()
 
     def call_now_or_soon(self, calls: Iterable[Call]) -> None:
@@ -44,7 +44,7 @@ class WorkQueue:
         self._changed.set()
 
     def pause_deferred(self, seconds: float) -> None:
-        """Make no deferred calls for so long, which may be infinite. This replaces any earlier pause."""
+        """Make no deferred calls for this long, which may be infinite. This replaces any earlier pause."""
         self._deferred_at = current_time() + seconds
         self._changed.set()
 

@@ -54,7 +54,8 @@ def _to_json(value: Any) -> object:
 @cache
 def _reader(kind: Any) -> _Reader:
     """Return the reader for the annotation of a field."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is UnionType:
         first, *others = [_reader(it) for it in arguments if it is not NoneType]
         return (lambda value: first(value) or others[0](value)) if others else first

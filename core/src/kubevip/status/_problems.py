@@ -15,15 +15,15 @@ if TYPE_CHECKING:
 
     from kubevip.status._rows import ElectionRow, ListenerRow, MemberRow, ServiceRow
 
-MOST_NAMED = 3  # objects in one message; more are counted
-MOST_OF_A_SERVICE = 30  # problems that one service reports of its objects
+MAX_NAMED = 3  # objects in one message; more are counted
+MAX_PROBLEMS_PER_SERVICE = 30  # problems that one service reports of its objects
 DIGEST_LENGTH = 8
 
 
 class ProblemKind(StrEnum):
     """The kinds of problems that the core finds. Plugins declare further kinds in `Provider.problem_kinds`."""
 
-    CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in force.
+    CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in effect.
     CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.
     CERTIFICATE = "certificate"  #: A certificate has expired, expires soon, or does not fit its use.
     UNFENCED = "unfenced"  #: The kernel does not silence an address whose lease is over.
@@ -95,16 +95,17 @@ def _waiting(election: ElectionRow) -> ProblemDetail:
 
 
 def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Iterator[ProblemDetail]:
-    name, digest = member.name or "?", member.config[:DIGEST_LENGTH]
-    who, why = f"election {election.name}: member {name}", f" ({member.problem})" if member.problem else ""
-    consequence, remedy = "the group cannot count on this member", "run `kubevip doctor` there"
+    name = member.name or "?"
+    digest = member.config[:DIGEST_LENGTH]
+    who = f"election {election.name}: member {name}"
+    why = f" ({member.problem})" if member.problem else ""
+    consequence = "the cluster cannot count on this member"
+    remedy = "run `kubevip doctor` there"
     if not member.is_heard:
         if election.voters and election.voters_heard == election.voters // 2 + 1:
             consequence = "one more failure costs the majority, and with it every address"
-        message, remedy = (
-            f"{who} at {member.address} is not heard{why}",
-            f"see whether that machine runs, then {remedy}",
-        )
+        message = f"{who} at {member.address} is not heard{why}"
+        remedy = f"see whether that machine runs, then {remedy}"
         yield ProblemDetail(ProblemKind.MEMBER_SILENT, (name,), message, consequence, remedy)
     elif why:
         message = f"{who} at {member.address} is heard and cannot be spoken to{why}"
@@ -123,16 +124,18 @@ def _of_services(status: Status) -> Iterator[ProblemDetail]:
 
 
 def _of_service(service: ServiceRow, *, is_needed: bool) -> Iterator[ProblemDetail]:
-    names, what, detail = (service.name,), f"{service.kind} {service.name}", read_row(ServiceDetail, service.detail)
+    names = (service.name,)
+    what = f"{service.kind} {service.name}"
+    detail = read_row(ServiceDetail, service.detail)
     if service.state not in ("open", "running"):
         message = f"{what} is {service.state}" + (f": {service.problem}" if service.problem else "")
-        remedy = "mend that cause; the log has more"
+        remedy = "fix that cause; the log has more"
         yield ProblemDetail(ProblemKind.SERVICE_CLOSED, names, message, remedy=remedy, is_unready=is_needed)
     if detail.unready:
         yield ProblemDetail(ProblemKind.SOURCE_UNREAD, names, f"{service.name}: {detail.unready}", is_unready=True)
-    for problem in detail.problems[:MOST_OF_A_SERVICE]:
+    for problem in detail.problems[:MAX_PROBLEMS_PER_SERVICE]:
         yield ProblemDetail(ProblemKind.SERVICE_PROBLEM, names, f"{what}: {problem}")
-    for own in detail.problem_details[:MOST_OF_A_SERVICE]:
+    for own in detail.problem_details[:MAX_PROBLEMS_PER_SERVICE]:
         yield own._replace(kind=own.kind or ProblemKind.SERVICE_PROBLEM, message=f"{what}: {own.message}")
 
 
@@ -158,7 +161,7 @@ def _of_vips(status: Status) -> Iterator[ProblemDetail]:
     if in_use := tuple(it.name for it in unheld if it.health.is_in_use):
         message = f"another machine or program has {_name_some(in_use, 'vip')}, and is not part of the election"
         consequence = "clients reach that machine or program"
-        remedy = "if it should elect with this node, mend the election; else give it another address"
+        remedy = "if it should elect with this node, fix the election; else give it another address"
         yield ProblemDetail(ProblemKind.VIP_UNHELD, in_use, message, consequence, remedy, is_urgent=True)
     if vacant := tuple(it.name for it in unheld if not it.health.is_in_use):
         message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"
@@ -175,20 +178,24 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
         if listener.warning:
             message = f"listener {listener.name} on {listener.on}: {listener.warning}"
             yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, "clients may notice it later")
-        if dark := [it.name for it in listener.routes if it.backends and not it.backends_up]:
-            message = f"listener {listener.name}: no backend of {_name_some(dark, 'route')} is up"
-            consequence, remedy = "the clients of that route are turned away", "start one of its backends"
+        if down_routes := [it.name for it in listener.routes if it.backends and not it.backends_up]:
+            message = f"listener {listener.name}: no backend of {_name_some(down_routes, 'route')} is up"
+            consequence = "the clients of that route are turned away"
+            remedy = "start one of its backends"
             yield ProblemDetail(
-                ProblemKind.ROUTE_DOWN, (listener.name, *dark), message, consequence, remedy, is_urgent=True
+                ProblemKind.ROUTE_DOWN, (listener.name, *down_routes), message, consequence, remedy, is_urgent=True
             )
         up, wanted = listener.count_backends()
         if up < wanted:
             down = describe_down_backends(listener, status.time)
             message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"
-            is_dark, served = not up, f"{up:,} of {wanted:,} backends serve the clients meanwhile"
-            consequence = "clients get no answer until a backend is up" if is_dark else served
+            is_all_down = not up
+            served = f"{up:,} of {wanted:,} backends serve the clients meanwhile"
+            consequence = "clients get no answer until a backend is up" if is_all_down else served
             remedy = "start the backend, or take it out; if only some are to pass, set expectHealthy in the check"
-            yield ProblemDetail(ProblemKind.BACKEND_DOWN, tuple(down), message, consequence, remedy, is_urgent=is_dark)
+            yield ProblemDetail(
+                ProblemKind.BACKEND_DOWN, tuple(down), message, consequence, remedy, is_urgent=is_all_down
+            )
 
 
 def describe_down_backends(listener: ListenerRow, now: float | None) -> dict[str, str]:
@@ -203,7 +210,7 @@ def describe_down_backends(listener: ListenerRow, now: float | None) -> dict[str
 
 def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     # A group's problem is often that of one of its addresses, which is listed already.
-    listed = {said for it in status.vips for said in (it.health.reason, f"vip {it.name}: {it.health.reason}")}
+    listed = {text for it in status.vips for text in (it.health.reason, f"vip {it.name}: {it.health.reason}")}
     by_problem: defaultdict[str, list[str]] = defaultdict(list)
     for it in status.groups:
         if it.problem and it.problem not in listed:
@@ -220,9 +227,9 @@ def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
     bad = sorted((it for it in status.certificates if it.problem), key=lambda it: it.expires_at or 0)
     consequence = "peers refuse a certificate that is not valid"
     remedy = "replace the file; kubevip notices that within seconds"
-    for it in bad[:MOST_OF_A_SERVICE]:
+    for it in bad[:MAX_PROBLEMS_PER_SERVICE]:
         yield ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence, remedy)
-    if others := tuple(it.file for it in bad[MOST_OF_A_SERVICE:]):
+    if others := tuple(it.file for it in bad[MAX_PROBLEMS_PER_SERVICE:]):
         message = f"{len(others):,} more certificates have problems; `kubevip check` lists them"
         yield ProblemDetail(ProblemKind.CERTIFICATE, others, message, consequence, remedy)
 
@@ -231,4 +238,4 @@ def _name_some(names: Sequence[str], noun: str) -> str:
     """Name one object, or count several and name the first: "vip web", "12 vips, such as a, b, c"."""
     if len(names) == 1:
         return f"{noun} {names[0]}"
-    return f"{len(names):,} {noun}s, such as {', '.join(names[:MOST_NAMED])}"
+    return f"{len(names):,} {noun}s, such as {', '.join(names[:MAX_NAMED])}"

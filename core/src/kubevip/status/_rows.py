@@ -17,7 +17,8 @@ class ProblemDetail(NamedTuple):
     consequence: str = ""
     remedy: str = ""
     is_urgent: bool = False  #: whether clients notice the problem
-    is_unready: bool = False  #: whether the node takes no part, so that a roll-out waits; never for a shared problem
+    #: whether the node cannot take part, so that a rollout waits; false if all nodes share the problem
+    is_unready: bool = False
 
 
 class RefusalRow(NamedTuple):
@@ -28,7 +29,7 @@ class RefusalRow(NamedTuple):
 
 
 class ConfigRow(NamedTuple):
-    """The configuration in force."""
+    """The active configuration."""
 
     digest: str = ""  #: names the part that all nodes have to agree on
     text_digest: str = ""  #: names the whole file
@@ -37,7 +38,7 @@ class ConfigRow(NamedTuple):
 
 
 class HistogramRow(NamedTuple):
-    """How long some answers took."""
+    """A histogram of response times."""
 
     count_: int = 0
     sum_seconds: float = 0.0
@@ -45,7 +46,7 @@ class HistogramRow(NamedTuple):
 
 
 class MemberRow(NamedTuple):
-    """A member of an election, as this node hears it."""
+    """A member of an election, as this node sees it."""
 
     name: str = ""
     address: str = ""
@@ -65,7 +66,7 @@ class MemberRow(NamedTuple):
 
 
 class MissingRow(NamedTuple):
-    """The members that an election lacks for a majority."""
+    """The members that an election lacks for a quorum."""
 
     for_: int = 1  #: how many of them are needed
     members: tuple[MemberRow, ...] = ()
@@ -76,7 +77,7 @@ class ElectionRow(NamedTuple):
 
     name: str = ""
     provider: str = ""
-    state: str = "open"  #: as of a service
+    state: str = "open"  #: the same values as the `state` of a service
     problem: str = ""
     leader: str | None = None
     term: int | None = None
@@ -91,7 +92,7 @@ class ElectionRow(NamedTuple):
     warnings: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()  #: remarks that are no problems
     members: tuple[MemberRow, ...] = ()
-    refused: int | None = None  #: how many connections of strangers it turned away
+    refused: int | None = None  #: how many connections from non-members it refused
     renewal_ms: float | None = None  #: how long a renewal of the lease takes, as a moving average
     renewals: HistogramRow | None = None
 
@@ -181,7 +182,7 @@ class ListenerRow(NamedTuple):
     on: str = ""  #: "192.168.0.76:80" or "*:80"
     proxy: str = ""
     is_listening: bool = False
-    connections: int = 0  #: the open ones
+    connections: int = 0  #: the number of open connections
     waiting: int = 0  #: the open connections that wait for a backend with room
     problem: str = ""
     accepted: int = 0
@@ -190,7 +191,7 @@ class ListenerRow(NamedTuple):
     backends: tuple[BackendRow, ...] = ()
     routes: tuple[RouteRow, ...] = ()
     warning: str = ""  #: a fault that no client notices yet, such as a broken file
-    expect_healthy: int | None = None  #: how many backends pass their check when all is well; null: all
+    expect_healthy: int | None = None  #: how many backends pass their check when nothing is wrong; null: all
 
     def count_backends(self) -> tuple[int, int]:
         """Return how many backends are up, and how many should be. Drained ones count for neither."""
@@ -199,7 +200,7 @@ class ListenerRow(NamedTuple):
 
 
 class PeerRow(NamedTuple):
-    """A router that an announcer speaks to."""
+    """A router with which an announcer has a session."""
 
     announcer: str = ""
     name: str = ""
@@ -244,7 +245,7 @@ class ServiceRow(NamedTuple):
     kind: str = ""
     name: str = ""
     provider: str = ""
-    state: str = "open"  #: "opening", "open", "waiting" (for another try) or "failed"; an agent that is well "running"
+    state: str = "open"  #: "opening", "open", "waiting" (for a retry) or "failed"; "running" for a healthy agent
     problem: str = ""
     detail: Mapping[str, object] = {}  #: its own status: a `ServiceDetail`, with keys of its own
 
@@ -265,9 +266,9 @@ class Status(NamedTuple):
     vips: tuple[VipRow, ...] = ()
     listeners: tuple[ListenerRow, ...] = ()
     peers: tuple[PeerRow, ...] = ()
-    drained_backends: tuple[str, ...] = ()  #: those that `kubevip backend` has drained
+    drained_backends: tuple[str, ...] = ()  #: the backends that `kubevip backend` has drained
     certificates: tuple[CertificateRow, ...] = ()
     services: tuple[ServiceRow, ...] = ()
     agents: tuple[ServiceRow, ...] = ()
-    problems: tuple[str, ...] = ()  #: those of the configuration
+    problems: tuple[str, ...] = ()  #: the problems of the configuration
     problem_details: tuple[ProblemDetail, ...] = ()  #: all problems

@@ -31,7 +31,8 @@ def printable(value: object) -> str:
 
 def list_some(items: Sequence[object], most: int = 3, *, separator: str = ", ") -> str:
     """Write the first `most` items, and count the others: "a, b, c and 4 more"."""
-    named, more = separator.join(map(str, items[:most])), len(items) - most
+    named = separator.join(map(str, items[:most]))
+    more = len(items) - most
     return f"{named}{separator.removeprefix(',')}and {more:,} more" if more > 0 else named
 
 
@@ -45,7 +46,8 @@ def span(seconds: float | None, *, units: int = 2) -> str:
     """Write a duration in its `units` largest units: "3d 4h", "4m"."""
     if seconds is None:
         return "-"
-    left, parts = max(0, int(seconds)), list[str]()
+    left = max(0, int(seconds))
+    parts = list[str]()
     for unit, size in _UNITS:
         count, left = divmod(left, size)
         if count or parts or unit == "s":

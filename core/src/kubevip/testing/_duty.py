@@ -1,4 +1,4 @@
-"""The form of a failed conformance check: the broken duty, then the observation."""
+"""Formats the failure of a conformance check: the duty that was violated, then what was observed."""
 
 from __future__ import annotations
 

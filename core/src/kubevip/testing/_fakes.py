@@ -64,7 +64,8 @@ class ManualElection:
 
     def __init__(self, record: Callable[[str], None] = lambda word: None, *, release_seconds: float = 0.0) -> None:
         self.candidacies: dict[str, Candidacy] = {}
-        self._record, self._release_seconds = record, release_seconds
+        self._record = record
+        self._release_seconds = release_seconds
         self._failing: dict[str, Event] = {}
         self._term = 0
 
@@ -106,7 +107,9 @@ class FakeAnnouncer:
     ) -> None:
         self.refusal: Exception | None = None
         self.reports: dict[str, Callable[[Health], None]] = {}
-        self._record, self._enter, self._leave = record, enter_seconds, leave_seconds
+        self._record = record
+        self._enter = enter_seconds
+        self._leave = leave_seconds
         self._name = f"{name} " if name else ""
 
     @asynccontextmanager
@@ -128,7 +131,8 @@ class FakeAnnouncer:
 
 class _FakeServing:
     def __init__(self, record: Callable[[str], None], name: str) -> None:
-        self._record, self._name = record, name
+        self._record = record
+        self._name = name
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         self._record(f"backends {self._name} {len(backends)}")
@@ -142,7 +146,8 @@ class FakeProxy:
 
     def __init__(self, record: Callable[[str], None], *, enter_seconds: float = 0.0) -> None:
         self.refusal: Exception | None = None
-        self._record, self._enter = record, enter_seconds
+        self._record = record
+        self._enter = enter_seconds
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
@@ -184,7 +189,8 @@ class FakeStandbyProxy(FakeProxy):
 class _FakeStandby(_FakeServing):
     def __init__(self, proxy: FakeStandbyProxy, record: Callable[[str], None], name: str) -> None:
         super().__init__(record, name)
-        self._proxy, self._listens = proxy, False
+        self._proxy = proxy
+        self._listens = False
 
     def listen(self, tenure: Tenure) -> None:
         if self._proxy.deafness is not None:
@@ -203,7 +209,7 @@ class _FakeStandby(_FakeServing):
 
 
 async def _spend_time(seconds: float) -> None:
-    """Let a clean-up take a while, as a real one does."""
+    """Let a cleanup take a while, as a real one does."""
     with CancelScope(shield=True):
         if seconds:
             await sleep(seconds)
@@ -228,7 +234,7 @@ class ManualTenure(Tenure):
         self._set_rank(rank, is_draining)
 
     def end(self) -> None:
-        """End the tenure now, for good, and cancel no task: a frozen process finds its tenure so when it thaws."""
+        """End the tenure now, permanently, and cancel no task: a frozen process finds its tenure so when it thaws."""
         self._move(-math.inf)
 
 

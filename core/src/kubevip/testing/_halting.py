@@ -1,4 +1,4 @@
-"""Halts a coroutine between two of its steps, as a frozen process is halted, while other tasks go on."""
+"""Halts a coroutine between two of its steps, as a frozen process is halted, while other tasks continue."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Generator
 
 
-class Brake:
-    """Stands between one coroutine and the event loop. A step is the work from one wake-up to the next wait."""
+class Freezer:
+    """Runs one coroutine, and can freeze it. A step is the work from one wake-up to the next wait."""
 
     def __init__(self) -> None:
         self._steps = 0  # since the last report
@@ -23,7 +23,8 @@ class Brake:
 
     def note_report(self) -> None:
         """Note that the coroutine has reported."""
-        self._steps_between_reports, self._steps = self._steps, 0
+        self._steps_between_reports = self._steps
+        self._steps = 0
 
     @asynccontextmanager
     async def halted(self, *, is_before_report: bool) -> AsyncGenerator[bool]:
@@ -31,7 +32,8 @@ class Brake:
 
         Yields False if the coroutine takes no steps between its reports: then another task makes them.
         """
-        self._halt_at, self._released = self._steps_between_reports if is_before_report else 0, Event()
+        self._halt_at = self._steps_between_reports if is_before_report else 0
+        self._released = Event()
         try:
             yield self._steps_between_reports > 0
         finally:
@@ -40,16 +42,20 @@ class Brake:
     @types.coroutine
     def run(self, work: Awaitable[None]) -> Generator[Any, Any, None]:  # Any: what an event loop and its tasks exchange
         """Await `work`, and pass on each wake-up and each cancellation; but not while it is halted."""
-        inner, sent, thrown = work.__await__(), None, None
+        inner = work.__await__()
+        sent = None
+        thrown = None
         while True:
             try:
                 request = inner.send(sent) if thrown is None else inner.throw(thrown)
             except StopIteration:
                 return
             try:
-                sent, thrown = (yield request), None
+                sent = yield request
+                thrown = None
             except BaseException as error:
-                sent, thrown = None, error
+                sent = None
+                thrown = error
             self._steps += 1
             while self._released is not None and not self._released.is_set() and self._steps >= self._halt_at:
                 thrown = (yield from _wait(self._released).__await__()) or thrown

@@ -1,4 +1,4 @@
-"""A way to a real server that a test can cut."""
+"""A TCP relay to a real server, which a test can interrupt to simulate a network failure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class Relay:
 
     def __init__(self, port: int, server: tuple[str, int]) -> None:
         self.port = port
-        self._server, self._is_cut = server, Latest(False)
+        self._server = server
+        self._is_cut = Latest(False)
 
     @asynccontextmanager
     async def cut_off(self) -> AsyncGenerator[None]:

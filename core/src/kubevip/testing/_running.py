@@ -1,4 +1,4 @@
-"""The core on a given configuration and given providers: a node without its files, signals and keeper."""
+"""Runs the core in a test with given providers and configuration, without files, signals or a keeper."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ async def running_app(
 
     Besides the given providers there are the core's own: election "single", source "static".
 
-    :param state_dir: an existing folder for the instances' files.
+    :param state_dir: an existing directory for the instances' files.
     """
     given: tuple[tuple[Kind, Iterable[AnyProvider]], ...] = (
         (Kind.ELECTION, elections),

@@ -28,7 +28,9 @@ class Log:
     def __init__(
         self, *, is_json: bool = False, has_priorities: bool = False, level: str = "info", fd: int = STDERR
     ) -> None:
-        self._is_json, self._has_priorities, self._outlet = is_json, has_priorities, Outlet(fd)
+        self._is_json = is_json
+        self._has_priorities = has_priorities
+        self._outlet = Outlet(fd)
         self._lost = 0
         self._threshold = _LEVELS.get(level.lower(), _LEVELS["info"])
 
@@ -78,12 +80,14 @@ class Outlet:
     """
 
     def __init__(self, fd: int) -> None:
-        self._fd, self._rest = fd, b""
+        self._fd = fd
+        self._rest = b""
         try:
             mode = os.fstat(fd).st_mode
         except OSError:  # closed: each write will say so
             mode = 0
-        self._is_socket, self._is_own = stat.S_ISSOCK(mode), False
+        self._is_socket = stat.S_ISSOCK(mode)
+        self._is_own = False
         if stat.S_ISFIFO(mode) or stat.S_ISCHR(mode):
             try:
                 self._fd = os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)

@@ -30,8 +30,8 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
         if check is None:
             return None
 
-        def hook(value: Any, due: Any) -> Any:
-            result = converter.structure(value, due)
+        def hook(value: Any, expected: Any) -> Any:
+            result = converter.structure(value, expected)
             check(None, field, result)
             return result
 
@@ -46,10 +46,10 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
     make: Any = make_dict_structure_fn
     inner: _Hook = make(wanted, converter, **overrides)
 
-    def hook(value: Any, due: Any) -> Any:
+    def hook(value: Any, expected: Any) -> Any:
         if not isinstance(value, Mapping):
             raise NoMapping(value)
-        return inner(cast("Mapping[str, Any]", value), due)
+        return inner(cast("Mapping[str, Any]", value), expected)
 
     return hook
 
@@ -59,10 +59,10 @@ def _union_hook(wanted: Any, converter: Converter) -> _Hook:
     members = [member for member in get_args(wanted) if member is not type(None)]
     is_optional = len(members) < len(get_args(wanted))
 
-    def hook(value: Any, due: Any) -> Any:
+    def hook(value: Any, expected: Any) -> Any:
         if value is None and is_optional:
             return None
-        shape = "a mapping" if isinstance(value, Mapping) else "a list" if isinstance(value, list | tuple) else ""
+        shape = _describe_shape(value)
         fitting = [member for member in members if not shape or phrase(member) == shape]
         if len(fitting) == 1 and (shape or len(members) == 1):
             return converter.structure(value, fitting[0])  # its own message says more
@@ -73,34 +73,41 @@ def _union_hook(wanted: Any, converter: Converter) -> _Hook:
                 return converter.structure(value, member)
             except (BaseValidationError, ValueError, TypeError):
                 continue  # the next member may take it
-        raise Unexpected(phrase(due), cast("object", value))
+        raise Unexpected(phrase(expected), cast("object", value))
 
     return hook
+
+
+def _describe_shape(value: object) -> str:
+    """Return the result of `phrase` for the types that could hold `value`; "" for a scalar."""
+    if isinstance(value, Mapping):
+        return "a mapping"
+    return "a list" if isinstance(value, list | tuple) else ""
 
 
 def _list_hook(wanted: Any, converter: Converter) -> _Hook:
     inner = cols.homogenous_tuple_structure_factory(wanted, converter)
 
-    def hook(value: Any, due: Any) -> Any:
+    def hook(value: Any, expected: Any) -> Any:
         if not isinstance(value, list | tuple):
             alone = cast("object", value)
-            proposal = next((it for it in hints.guess_lists(alone) if _is_valid(it, due, inner)), None)
+            proposal = next((it for it in hints.guess_lists(alone) if _is_valid(it, expected, inner)), None)
             raise Unexpected("a list", alone, hints.propose_list(proposal))
-        return inner(value, due)
+        return inner(value, expected)
 
     return hook
 
 
-def _is_valid(value: object, due: Any, hook: _Hook) -> bool:
+def _is_valid(value: object, expected: Any, hook: _Hook) -> bool:
     try:
-        hook(value, due)
+        hook(value, expected)
     except (BaseValidationError, ValueError, TypeError):
         return False
     return True
 
 
 def _command_hook(wanted: Any, converter: Converter) -> _Hook:
-    def hook(value: object, due: Any) -> Any:
+    def hook(value: object, expected: Any) -> Any:
         if isinstance(value, str):
             raise Unexpected("a list", value, hints.propose_list(hints.split_command(value)))
         return converter.structure(value, tuple[str, ...])
@@ -111,10 +118,10 @@ def _command_hook(wanted: Any, converter: Converter) -> _Hook:
 def _mapping_hook(wanted: Any, converter: Converter) -> _Hook:
     inner: _Hook = cols.mapping_structure_factory(wanted, converter)  # pyright: ignore[reportUnknownMemberType]
 
-    def hook(value: object, due: Any) -> Any:
+    def hook(value: object, expected: Any) -> Any:
         if not isinstance(value, Mapping):
             raise NoMapping(value)
-        return inner(value, due)  # pyright: ignore[reportUnknownArgumentType] - its types are unknown
+        return inner(value, expected)  # pyright: ignore[reportUnknownArgumentType] - its types are unknown
 
     return hook
 
@@ -152,7 +159,7 @@ _SCALARS: Mapping[type, Callable[[object], object]] = {
 
 def _scalar_hook(parse: Callable[[object], object]) -> _Hook:
     """Use `parse` for the class itself; cattrs also calls a class's hook for its subclasses StrEnum and IntEnum."""
-    return lambda value, due: scalars.parse_enum(value, due) if scalars.is_enum(due) else parse(value)
+    return lambda value, expected: scalars.parse_enum(value, expected) if scalars.is_enum(expected) else parse(value)
 
 
 def _without_type(parse: Callable[[object], object]) -> _Hook:

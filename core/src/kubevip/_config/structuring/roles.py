@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pathlib
 from collections.abc import Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, cast, get_args, get_origin
@@ -30,6 +31,8 @@ def roles_in(form: Any, within: tuple[type, ...] = ()) -> frozenset[Role]:  # An
     """Return the roles of a type and of all types within it; `within` are the classes that contain it."""
     if isinstance(form, Role):
         return frozenset((form,))
+    if form is pathlib.Path:
+        return frozenset((Role.INPUT_FILE,))
     if not is_class(form):
         return frozenset[Role]().union(*(roles_in(it, within) for it in get_args(form)))
     if form in within:
@@ -47,6 +50,9 @@ def find_marked(value: Any, form: Any = None, path: Path = ()) -> Iterator[Marke
                 yield from find_marked(getattr(value, field.name), field.type, (*path, key_of(field)))
     elif value is None or not roles_in(form):
         return
+    elif form is pathlib.Path:
+        if isinstance(value, pathlib.Path):  # not another member of a union
+            yield Marked(Role.INPUT_FILE, value, path)
     elif get_origin(form) is Annotated:
         yield from (Marked(it, value, path) for it in form.__metadata__ if isinstance(it, Role))
     elif is_union(form):

@@ -21,7 +21,7 @@ from cattrs import cols
 from kubevip._contract.scalars import Duration, IPAddress, Port
 
 #: Longest part of a value that a message repeats.
-LONGEST_SHOWN = 60
+MAX_SHOWN_LENGTH = 60
 
 SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DURATION = re.compile(r"(?:[0-9]{1,9}(?:\.[0-9]{1,9})?(?:us|ms|s|m|h))+")
@@ -92,9 +92,9 @@ def show_value(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
-        return f'"{value[:LONGEST_SHOWN]}..."' if len(value) > LONGEST_SHOWN else f'"{value}"'
+        return f'"{value[:MAX_SHOWN_LENGTH]}..."' if len(value) > MAX_SHOWN_LENGTH else f'"{value}"'
     if isinstance(value, int | float):
-        return str(value)[:LONGEST_SHOWN]
+        return str(value)[:MAX_SHOWN_LENGTH]
     return "a mapping" if isinstance(value, Mapping) else "a list"
 
 

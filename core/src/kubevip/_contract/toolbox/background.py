@@ -1,4 +1,4 @@
-"""Runs long computations in a thread that cannot take the processor away from the event loop."""
+"""Runs long computations in a thread that cannot take the CPU away from the event loop."""
 
 from __future__ import annotations
 
@@ -17,16 +17,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: In real time the thread works for so long, then pauses for so long.
-_WORK_SECONDS, _PAUSE_SECONDS = 0.002, 0.003
+#: In real time the thread works for this long, then pauses for this long.
+_WORK_SECONDS = 0.002
+_PAUSE_SECONDS = 0.003
 
 
 async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
-    """Return `work()`, computed in a thread. When this is cancelled, the work goes on and its result is dropped.
+    """Return `work()`, computed in a thread. When this is cancelled, the work continues and its result is dropped.
 
-    Use it for more than a few milliseconds of computing. The threads of a node may run in real time, and such a thread
-    keeps its processor until it waits (sched(7), SCHED_FIFO). So this one pauses often. A lower priority would not do:
-    on a busy machine it would wait for a processor while it has the interpreter's lock.
+    Use it for computations of more than a few milliseconds. A node's threads may have real-time priority, and such a
+    thread keeps its CPU until it blocks (sched(7), SCHED_FIFO). The thread therefore pauses often. A lower priority
+    would not work, because on a busy machine the thread would wait for a CPU while it holds the GIL.
     """
     return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
 

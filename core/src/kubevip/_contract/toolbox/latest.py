@@ -1,8 +1,7 @@
 """A cell that holds the latest value.
 
-Readers see the newest value, never a queue of old ones: between two looks any number of values may have been
-replaced. A reader's first value is the current value, not the next change, so nothing is missed between looking and
-waiting.
+Readers see only the newest value, so any number of values may be skipped between two reads. A new reader gets the
+current value first, so it cannot miss a change between reading and waiting.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Latest(Generic[T]):
             changed(value)
 
     def follow(self, changed: Callable[[T], None]) -> Callable[[], None]:
-        """Call `changed(value)` for each value that is set from now on; return how to stop.
+        """Call `changed(value)` for each value that is set from now on; return a function that stops this.
 
         It costs far less than a task that waits, where there are thousands of cells. `changed` must not block or raise.
         """
@@ -56,7 +55,7 @@ class Latest(Generic[T]):
         """Return the value as soon as `test` accepts it.
 
         A checkpoint comes first and nothing is awaited after the accepted test, so the value returned is still the
-        value of the cell when the caller goes on. Values that are replaced before the reader runs are not seen.
+        value of the cell when the caller continues. Values that are replaced before the reader runs are not seen.
 
         :param test: must not raise, wait, or change anything: the task that sets a value calls it, so that a value that
             fails the test wakes no task.

@@ -1,7 +1,8 @@
 """An immutable mapping: a change makes a new map that shares all other entries with the old one.
 
-So a snapshot of thousands of things is handed on in constant time, and a reader that has the previous snapshot finds
-the differences without looking at the rest. So the cost of one change does not depend on the size of the map.
+A snapshot of thousands of items can therefore be passed on in constant time. A reader that has the previous snapshot
+finds the differences without visiting the other entries, so the cost of one change does not depend on the size of the
+map.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from attrs import field, frozen
 K = TypeVar("K")
 V = TypeVar("V")
 
-#: Keys are spread over so many leaves, in as many branches as each has leaves. A change copies one branch and one leaf;
-#: a comparison looks at the branches. Up to some ten thousand keys a leaf has a handful.
+#: Keys are hashed into a tree of two levels. A change copies one branch and one leaf, and a comparison skips identical
+#: branches. With some ten thousand keys, each leaf has only a few.
 _BRANCHES = _LEAVES = 64
 
 
@@ -45,15 +46,15 @@ class PersistentMap(Mapping[K, V]):
 
     def __getitem__(self, key: K) -> V:
         branch, leaf = _position(key)
-        held: V = self._branches[branch][leaf][key].value
-        return held
+        entry: V = self._branches[branch][leaf][key].value
+        return entry
 
     def __len__(self) -> int:
         return self._size
 
     def __iter__(self) -> Iterator[K]:
-        held = [pair for branch in self._branches for leaf in branch for pair in leaf.items()]
-        return iter([key for key, _ in sorted(held, key=lambda pair: pair[1].order)])
+        entry = [pair for branch in self._branches for leaf in branch for pair in leaf.items()]
+        return iter([key for key, _ in sorted(entry, key=lambda pair: pair[1].order)])
 
     def __eq__(self, other: object) -> bool:
         """Compare with another mapping; of a related mapping only the differing entries are compared."""
@@ -73,13 +74,13 @@ class PersistentMap(Mapping[K, V]):
         """Return a map in which `key` has `value`; this map itself if it has that very object already."""
         branch, leaf = _position(key)
         old = self._branches[branch][leaf]
-        held = old.get(key)
-        if held is not None and held.value is value:
+        entry = old.get(key)
+        if entry is not None and entry.value is value:
             return self
-        order = held.order if held is not None else self._next
+        order = entry.order if entry is not None else self._next
         new = {**old, key: _Entry(value=value, order=order)}
-        size = self._size + (held is None)
-        return PersistentMap(self._grown(branch, leaf, new), size, self._next + (held is None))
+        size = self._size + (entry is None)
+        return PersistentMap(self._with_leaf(branch, leaf, new), size, self._next + (entry is None))
 
     def without(self, key: K) -> PersistentMap[K, V]:
         """Return a map without `key`; this map itself if it lacks the key."""
@@ -87,8 +88,8 @@ class PersistentMap(Mapping[K, V]):
         old = self._branches[branch][leaf]
         if key not in old:
             return self
-        new = {other: held for other, held in old.items() if other != key} or _NO_LEAF
-        return PersistentMap(self._grown(branch, leaf, new), self._size - 1, self._next)
+        new = {other: entry for other, entry in old.items() if other != key} or _NO_LEAF
+        return PersistentMap(self._with_leaf(branch, leaf, new), self._size - 1, self._next)
 
     def changed_since(self, before: PersistentMap[K, V]) -> Iterator[K]:
         """Yield the keys that have another value than in `before`, as an object, or are in one of the two only."""
@@ -98,7 +99,7 @@ class PersistentMap(Mapping[K, V]):
                     if leaf is not other:
                         yield from (key for key in {**other, **leaf} if _value(leaf, key) is not _value(other, key))
 
-    def _grown(self, branch: int, leaf: int, new: _Leaf) -> tuple[_Branch, ...]:
+    def _with_leaf(self, branch: int, leaf: int, new: _Leaf) -> tuple[_Branch, ...]:
         old = self._branches[branch]
         grown = (*old[:leaf], new, *old[leaf + 1 :])
         return (*self._branches[:branch], grown, *self._branches[branch + 1 :])
@@ -108,8 +109,8 @@ _ABSENT = object()
 
 
 def _value(leaf: _Leaf, key: object) -> object:
-    held = leaf.get(key)
-    return held.value if held is not None else _ABSENT
+    entry = leaf.get(key)
+    return entry.value if entry is not None else _ABSENT
 
 
 def _position(key: object) -> tuple[int, int]:

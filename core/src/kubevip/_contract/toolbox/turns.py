@@ -15,9 +15,9 @@ T = TypeVar("T")
 
 
 def in_turns(items: Iterable[T], per_turn: int = PER_TURN) -> AsyncIterator[T]:
-    """Iterate over items, with `async for`; other tasks have their turn after each `per_turn` of them.
+    """Iterate over items with `async for`, and yield to the event loop after every `per_turn` items.
 
-    So a node with thousands of addresses goes on renewing its leases.
+    This lets a node with thousands of addresses renew its leases during a long loop.
     """
     return _Turns(items, per_turn)
 
@@ -26,7 +26,9 @@ class _Turns(Generic[T]):
     """An iterator class, because an asynchronous generator has to be closed when a loop is left early."""
 
     def __init__(self, items: Iterable[T], per_turn: int) -> None:
-        self._items, self._per_turn, self._left = iter(items), per_turn, per_turn
+        self._items = iter(items)
+        self._per_turn = per_turn
+        self._left = per_turn
 
     def __aiter__(self) -> _Turns[T]:
         return self

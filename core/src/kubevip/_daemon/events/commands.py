@@ -65,7 +65,7 @@ class CommandLog:
 
 
 def _take_records(path: Path) -> list[HistoryRow]:
-    """Read and remove the file that `Client.record_offline_command` writes; as a rule there is none."""
+    """Read and remove the file that `Client.record_offline_command` writes; usually there is none."""
     records: list[HistoryRow] = []
     with suppress(OSError, ValueError):
         lines = path.read_text().splitlines()

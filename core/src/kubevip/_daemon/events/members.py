@@ -19,31 +19,31 @@ POLL_SECONDS = 1.0
 
 
 class MemberChanges:
-    """Compares the members of one election from look to look. A state counts when two looks in a row find it."""
+    """Compares the members of one election between polls. A state applies when two polls in a row find it."""
 
     def __init__(self) -> None:
-        self._last_look: Mapping[str, bool] = {}
+        self._last_poll: Mapping[str, bool] = {}
         self._is_heard: dict[str, bool | None] = {}  # None: the member has not responded since this process started
 
-    def update(self, look: Mapping[str, bool]) -> Iterator[tuple[str, str]]:
-        """Yield each member that has changed, with the change; `look` says for each member whether it is heard."""
-        for name in sorted(self._is_heard.keys() - look.keys()):
+    def update(self, responding: Mapping[str, bool]) -> Iterator[tuple[str, str]]:
+        """Yield each member that has changed, with the change; `responding` is the result of the latest poll."""
+        for name in sorted(self._is_heard.keys() - responding.keys()):
             del self._is_heard[name]
             yield name, "was removed"
-        for name, is_heard in look.items():
-            if name not in self._is_heard and self._last_look:
+        for name, is_heard in responding.items():
+            if name not in self._is_heard and self._last_poll:
                 yield name, "was added"
             before = self._is_heard.setdefault(name, None)
             if before is None:
                 self._is_heard[name] = is_heard or None
-            elif before != is_heard == self._last_look[name]:
+            elif before != is_heard == self._last_poll[name]:
                 self._is_heard[name] = is_heard
                 yield name, "responds again" if is_heard else "stopped responding"
-        self._last_look = look
+        self._last_poll = responding
 
 
 async def watch_members(reconciler: Reconciler, observers: Observers) -> None:
-    """Look at the members of each election once a second, until cancelled."""
+    """Poll the members of each election once a second, until cancelled."""
     changes: dict[str, MemberChanges] = {}
     while True:
         await sleep(POLL_SECONDS)
@@ -53,6 +53,6 @@ async def watch_members(reconciler: Reconciler, observers: Observers) -> None:
             members = [read_row(MemberRow, it) for it in rows(task.status(), "members")]
             if not members:  # the election is closed, or does not know its members
                 continue
-            look = {it.name: it.is_heard for it in members}
-            for name, change in changes.setdefault(election, MemberChanges()).update(look):
+            responding = {it.name: it.is_heard for it in members}
+            for name, change in changes.setdefault(election, MemberChanges()).update(responding):
                 observers.notify("member", f"member {name} of election {election} {change}", member=name)

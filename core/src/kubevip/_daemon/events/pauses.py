@@ -1,4 +1,4 @@
-"""Notices afterwards that this process did not run: the other nodes saw only that it was silent."""
+"""Detects and logs that this process was paused. The other nodes only saw that it stopped responding."""
 
 from __future__ import annotations
 

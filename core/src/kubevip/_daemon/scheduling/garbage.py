@@ -1,8 +1,9 @@
-"""Collects garbage in cycles, a few thousand objects at a time.
+"""Controls Python's cyclic garbage collector, so that no collection pauses the event loop for long.
 
-Python looks through all objects whenever their number has grown by a quarter, and so in the midst of a takeover of many
-addresses. That takes 0.1 s for 500 of them, in which the election cannot renew. Here the survivors are looked through
-once a minute, as long as they are few. Many survivors are frozen: left alone until memory has doubled.
+By default Python scans all objects whenever their number has grown by a quarter, which happens in the middle of a large
+failover. With 500 addresses that takes 0.1 s, during which the election cannot renew its lease. This module instead
+scans the long-lived objects once a minute, as long as they are few. If they are many, it freezes them (`gc.freeze`)
+until the memory use has doubled.
 """
 
 from __future__ import annotations
@@ -20,17 +21,22 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.app")
 
-#: Objects that are looked through at once. By Python's rule, 700, it would be a tenth of a resting node's work; ten
-#: thousand take a millisecond or two, and some megabytes if all of them are garbage. Python looks at the
-#: survivors once more, with the next lot: ten lots at once, as by its own rule, would stop a takeover for 50 ms.
+#: The number of young objects that one collection scans. With Python's default of 700, collections would be a tenth of
+#: an idle node's work. Ten thousand objects take a millisecond or two, and some megabytes if all are garbage. The
+#: survivors are scanned once more with the next batch. Python's default of ten batches at once would pause a failover
+#: for 50 ms.
 _YOUNG = 10_000
-_MIDDLE, _NEVER = 1, 1_000_000_000
-#: When more lots have survived, even counting their objects takes too long.
-_FEW_LOTS = 5
+_MIDDLE = 1
+_NEVER = 1_000_000_000
+#: When more batches than this have survived, even counting their objects takes too long.
+_MAX_BATCHES = 5
 _SETTLE_SECONDS = 60.0
-#: With many items a takeover replaces more than a lot in a second.
-_MANY_ITEMS, _POLL_SECONDS, _SELDOM_SECONDS = 250, 0.5, 5.0
-_GROWTH, _SPARE_BYTES = 2, 64_000_000
+#: With more items than this, a failover replaces more than one batch of objects in a second.
+_MANY_ITEMS = 250
+_POLL_SECONDS = 0.5
+_SLOW_POLL_SECONDS = 5.0
+_GROWTH = 2
+_MARGIN_BYTES = 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
 _ITEM_BYTES = 40_000
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -45,15 +51,16 @@ def resident_bytes() -> int:
 def _count_objects(*generations: int) -> int:
     """Return how many objects these generations have.
 
-    No Python code may run while their lists exist, or another thread could get its turn: a tuple that it is building
-    cannot grow while a list refers to it, and CPython raises SystemError there.
+    No Python code may run while the lists of objects exist, because the interpreter could then switch threads. If
+    another thread is building a tuple that such a list refers to, the tuple cannot grow, and CPython raises
+    SystemError.
     """
     return sum(map(len, map(gc.get_objects, generations)))
 
 
 @contextmanager
-def without_collection() -> Generator[None]:
-    """Look for no garbage while the body makes objects that live on; only `collect_all` looks at those."""
+def without_garbage_collection() -> Generator[None]:
+    """Disable collection while the body creates long-lived objects; only `collect_all` scans them later."""
     gc.disable()
     try:
         yield
@@ -63,7 +70,7 @@ def without_collection() -> Generator[None]:
 
 
 class GarbageCollection:
-    """Looks for garbage in this process, from now on, instead of Python's own rule.
+    """Replaces Python's default schedule of garbage collections in this process.
 
     :param resident: how much memory the process uses, in bytes.
     :param items: how many addresses, groups and listeners it has.
@@ -71,7 +78,8 @@ class GarbageCollection:
 
     def __init__(self, resident: Callable[[], int] = resident_bytes, items: Callable[[], int] = int) -> None:
         gc.set_threshold(_YOUNG, _MIDDLE, _NEVER)
-        self._resident, self._items = resident, items
+        self._resident = resident
+        self._items = items
         self._limit = self._next_limit()
 
     def collect_all(self) -> None:
@@ -82,34 +90,36 @@ class GarbageCollection:
         self._limit = self._next_limit()
 
     def settle(self) -> None:
-        """Look through the survivors, or freeze them if they are many; look through all if memory has doubled."""
+        """Scan the surviving objects, or freeze them if they are many; scan all objects if memory has doubled."""
         if self._resident() > self._limit + _GROWTH * _ITEM_BYTES * self._items():
-            _logger.info("looking for garbage: %d MB are used", self._resident() // 1_000_000)
+            _logger.info("collecting garbage: %d MB are used", self._resident() // 1_000_000)
             self.collect_all()
         elif gc.isenabled():  # else a large start is under way, and all its objects are young
             gc.collect(1)
-            if gc.get_count()[2] > _FEW_LOTS or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
+            if gc.get_count()[2] > _MAX_BATCHES or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
                 gc.freeze()
             else:
                 gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
 
     def collect_overdue(self) -> None:
-        """Look through the young objects if they are many, so that the next takeover does not have to.
+        """Scan the young objects if they are many, so that this does not happen during the next failover.
 
-        Python subtracts the old objects that died from the young ones, and may wait until these are many lots.
+        Python subtracts freed old objects from its count of young objects, this many batches can pile up before it
+        collects.
         """
         if gc.isenabled() and _count_objects(0, 1) > _YOUNG // 3:
             gc.collect(1)
 
-    async def keep_settling(self) -> None:
+    async def collect_periodically(self) -> None:
         """Call `collect_overdue` and `settle` at their intervals, until cancelled."""
         while True:
             with move_on_after(_SETTLE_SECONDS):
                 while True:
-                    if has_many := self._items() > _MANY_ITEMS:
+                    has_many = self._items() > _MANY_ITEMS
+                    if has_many:
                         self.collect_overdue()
-                    await sleep(_POLL_SECONDS if has_many else _SELDOM_SECONDS)
+                    await sleep(_POLL_SECONDS if has_many else _SLOW_POLL_SECONDS)
             self.settle()
 
     def _next_limit(self) -> int:
-        return _GROWTH * (self._resident() - _ITEM_BYTES * self._items()) + _SPARE_BYTES
+        return _GROWTH * (self._resident() - _ITEM_BYTES * self._items()) + _MARGIN_BYTES

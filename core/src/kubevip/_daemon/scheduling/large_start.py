@@ -1,4 +1,4 @@
-"""A node that starts with thousands of addresses computes for seconds, and does so as an ordinary program."""
+"""Postpones real-time scheduling and garbage collection while a node with thousands of addresses starts."""
 
 from __future__ import annotations
 
@@ -7,26 +7,29 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, move_on_after, sleep
 
-from kubevip._daemon.scheduling.garbage import without_collection
+from kubevip._daemon.scheduling.garbage import without_garbage_collection
 
 if TYPE_CHECKING:
     from kubevip._daemon.scheduling.realtime import RealTime
 
-#: The start is over when the process has used less than this part of a processor for so long; or after the limit.
-_CALM_PART, _CALM_SECONDS, _LONGEST_SECONDS = 0.15, 1.0, 20.0
+#: The start is over when the process has used less than this share of a CPU for `_IDLE_SECONDS`, or at the time limit.
+_IDLE_CPU_SHARE = 0.15
+_IDLE_SECONDS = 1.0
+_MAX_SECONDS = 20.0
 
 
-async def ease_large_start(real_time: RealTime, started: Event) -> None:
-    """Do without real time until all tasks are `started`, and without looking for garbage until the node is calm.
+async def relax_during_large_start(real_time: RealTime, started: Event) -> None:
+    """Postpone real-time scheduling until `started` is set, and garbage collection until the node is idle.
 
-    In real time that work would starve the node's own new threads; afterwards it has leases to keep. Nearly all objects
-    of the start live on.
+    With real-time priority the start would starve the node's own new threads. The node needs that priority only
+    afterwards, to renew its leases. Collecting garbage would be useless, because nearly all objects of the start stay
+    alive.
     """
-    with without_collection(), move_on_after(_LONGEST_SECONDS):
+    with without_garbage_collection(), move_on_after(_MAX_SECONDS):
         with real_time.postponed():
             await started.wait()
         while True:
             before = time.process_time()
-            await sleep(_CALM_SECONDS)
-            if time.process_time() - before < _CALM_PART * _CALM_SECONDS:
+            await sleep(_IDLE_SECONDS)
+            if time.process_time() - before < _IDLE_CPU_SHARE * _IDLE_SECONDS:
                 break

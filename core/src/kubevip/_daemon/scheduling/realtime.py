@@ -1,20 +1,20 @@
-"""Real-time scheduling of this process: before all ordinary processes, but never for long at a time.
+"""Gives this process real-time priority over ordinary processes, but never for long at a time.
 
-An election whose heartbeat waits for a processor loses its groups although nothing is wrong. So an election that counts
-in milliseconds asks for real time, at the lowest priority above all ordinary processes, where the machine permits it.
-Four things are not as they seem:
+An election whose heartbeat waits for a CPU loses its groups although nothing has failed. An election with timeouts of
+milliseconds therefore requests the lowest real-time priority, if the machine permits it. There are four pitfalls:
 
-- All threads count, as they share the interpreter's lock: one that has it and waits for a processor holds up the rest.
-  A new thread does not inherit real time, so each existing thread gets it, and new threads are looked for. A thread
-  that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
+- All threads need the priority, because a thread that holds the GIL and waits for a CPU blocks all others. A new thread
+  does not inherit the priority, so this module polls for new threads. A thread that computes for long must pause
+  (`kubevip.in_background`), or it keeps the CPU from the other threads.
 - No child process inherits real time (SCHED_RESET_ON_FORK). A child does inherit the soft RLIMIT_RTTIME, so a
   program that makes itself real-time has to raise that.
-- A thread keeps its processor from its equals until it waits: from the one that renews the fence, from the one that
-  saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel signals (RLIMIT_RTTIME) when
-  a thread was at work for SLICE_SECONDS without waiting for anything; then the main thread waits for a moment.
-- A real-time process could take a machine of one processor away from all other programs: reading 5,000 Services is
-  seconds of work. So after BURST_SECONDS without any other waiting those moments grow to a quarter of the time, and
-  after LONGEST_SECONDS the process is ordinary until the next look. Only the main thread is held back like this.
+- A real-time thread keeps its CPU from threads of equal priority until it blocks. These include the threads that renew
+  the fence or save a vote, and other instances. SCHED_RR switches only after 100 ms. This module therefore has the
+  kernel send a signal (RLIMIT_RTTIME) when a thread has run for SLICE_SECONDS without blocking. The main thread then
+  sleeps for a moment.
+- On a machine with one CPU, a real-time process could starve all other programs: reading 5,000 Services takes seconds.
+  After BURST_SECONDS of continuous work the sleeps therefore grow to a quarter of the time. After LONGEST_SECONDS the
+  process uses normal scheduling until the next poll. Only the main thread is throttled like this.
 """
 
 from __future__ import annotations
@@ -38,28 +38,32 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: A control process needs some milliseconds for a heartbeat, however many addresses it holds. A takeover of thousands
-#: is longer work, in which it must not be ordinary: on a busy machine it would lose them again.
-BURST_SECONDS, LONGEST_SECONDS = 0.1, 0.5
+#: A heartbeat takes some milliseconds, however many addresses the node holds. A failover of thousands of addresses
+#: takes longer and must keep the priority, or a busy machine would lose the addresses again.
+BURST_SECONDS = 0.1
+LONGEST_SECONDS = 0.5
 
 #: The kernel counts a slice in ticks, and rounds up. A shorter pause may be over before the thread has left.
-SLICE_SECONDS, _SHORT_PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.008, 0.0001, 0.004
+SLICE_SECONDS = 0.008
+_SHORT_PAUSE_SECONDS = 0.0001
+_LONG_PAUSE_SECONDS = 0.004
 
 #: How often to look for new threads, and to return to real time after too much work.
 POLL_SECONDS = 2.0
 
-#: Where real time is refused this may be granted (RLIMIT_NICE): a processor sooner, though not at once.
-FAVOURED_NICENESS = -10
+#: The niceness to use if real-time scheduling is refused; RLIMIT_NICE may permit it. It shortens the wait for a CPU.
+FALLBACK_NICENESS = -10
 
 
 class RealTime:
-    """The scheduling of this process. One object a process, of its main thread."""
+    """Controls the scheduling of this process. Create only one object, and use it in the main thread."""
 
     def __init__(self) -> None:
         self._priorities: list[int] = []
         self._is_over = False
         self._is_resting = self._is_postponed = False
-        self._waits, self._burst_began = -1, 0.0  # `_count_waits()` after the last slice; in the thread's time
+        self._waits = -1  # the result of `_count_waits()` after the last slice
+        self._burst_began = 0.0  # in the thread's CPU time
 
     @asynccontextmanager
     async def held(self, priority: int) -> AsyncGenerator[bool]:
@@ -73,21 +77,21 @@ class RealTime:
         self._priorities.append(priority)
         try:
             async with create_task_group() as tg:
-                is_real_time = self._be_real_time()
+                is_real_time = self._use_real_time()
                 if is_real_time:
                     logger.info("scheduled in real time priority=%d", max(self._priorities))
-                    tg.start_soon(self._keep, self._be_real_time)
+                    tg.start_soon(self._keep, self._use_real_time)
                 elif _raise_priority():
-                    logger.info("scheduled with niceness=%d", FAVOURED_NICENESS)
+                    logger.info("scheduled with niceness=%d", FALLBACK_NICENESS)
                     tg.start_soon(self._keep, _raise_priority)
                 if self._is_postponed:
-                    _be_ordinary()
+                    _use_normal_scheduling()
                 yield is_real_time
                 tg.cancel_scope.cancel()
         finally:
             self._priorities.remove(priority)
             if not self._priorities:
-                _be_ordinary()
+                _use_normal_scheduling()
 
     @contextmanager
     def postponed(self) -> Generator[None]:
@@ -98,17 +102,17 @@ class RealTime:
         finally:
             self._is_postponed = False
         if self._priorities and not self._is_over:
-            self._be_real_time()
+            self._use_real_time()
 
     def end(self) -> None:
-        """Give up real time for good."""
+        """Give up real time permanently."""
         self._is_over = True
-        _be_ordinary()
+        _use_normal_scheduling()
 
     def pause(self) -> None:
-        """Give up real time until the next look for new threads."""
+        """Use normal scheduling until the next poll for new threads."""
         self._is_resting = True
-        _be_ordinary()
+        _use_normal_scheduling()
 
     async def _keep(self, apply_priority: Callable[[], bool]) -> None:
         while True:
@@ -116,12 +120,12 @@ class RealTime:
             if self._is_over:
                 return
             if self._is_resting:
-                logger.debug("was at work for %g s without a pause, and ordinary since", LONGEST_SECONDS)
+                logger.debug("left real time after running for %g s without a pause", LONGEST_SECONDS)
                 self._is_resting = False
             if not self._is_postponed:
                 apply_priority()
 
-    def _be_real_time(self) -> bool:
+    def _use_real_time(self) -> bool:
         try:
             signal.signal(signal.SIGXCPU, self._end_slice)  # first: its default action ends the process
             _limit_slices()
@@ -136,11 +140,12 @@ class RealTime:
         """Let other processes run, between two instructions of the long computation."""
         if _count_waits() != self._waits:
             self._burst_began = time.thread_time() - SLICE_SECONDS
-        if (worked := time.thread_time() - self._burst_began) >= LONGEST_SECONDS:
+        worked = time.thread_time() - self._burst_began
+        if worked >= LONGEST_SECONDS:
             self.pause()
             return
         pause = _SHORT_PAUSE_SECONDS if worked < BURST_SECONDS else _LONG_PAUSE_SECONDS
-        time.sleep(pause)  # noqa: TID251 -- the thread has to leave its processor
+        time.sleep(pause)  # noqa: TID251 -- the thread has to leave its CPU
         self._waits = _count_waits()
         with suppress(OSError, ValueError):  # the interrupted code must not see an error
             _limit_slices()
@@ -176,14 +181,14 @@ def _raise_priority() -> bool:
     """Raise the priority of all threads among ordinary processes; return whether that is permitted."""
     try:
         for thread in _threads():
-            _schedule(thread, niceness=FAVOURED_NICENESS)
+            _schedule(thread, niceness=FALLBACK_NICENESS)
     except OSError as error:
-        logger.debug("not favoured: %s", error)
+        logger.debug("cannot raise the priority: %s", error)
         return False
     return True
 
 
-def _be_ordinary() -> None:
+def _use_normal_scheduling() -> None:
     with suppress(OSError):  # this is never refused; without /proc no thread was changed
         for thread in _threads():
             _schedule(thread)

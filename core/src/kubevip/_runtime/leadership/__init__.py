@@ -1,1 +1,1 @@
-"""Stands for groups: this node's fitness, and its campaign for each group."""
+"""Takes part in the elections of groups: computes this node's fitness, and runs a campaign for each group."""

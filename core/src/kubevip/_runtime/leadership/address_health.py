@@ -1,7 +1,7 @@
 """The health of one virtual IP, as a pure function of what its announcers and its task know now.
 
-Each announcer has reports of its own. So when a device goes, and one announcer reports a failure and another only a
-trouble, the failure counts whichever report comes last.
+The reports of each announcer are kept separately. When an interface disappears, one announcer may report a failure and
+another only a minor problem. The failure then applies, whichever report came last.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ class Origin(enum.Enum):
 
     REPORTED = enum.auto()
     """An announcer reports it while it holds the address."""
-    FORESEEN = enum.auto()
-    """It is known without a try, as other nodes know their own."""
+    KNOWN_IN_ADVANCE = enum.auto()
+    """The failure is known without an attempt, and other nodes know the same about themselves."""
     TRIED = enum.auto()
-    """A try has failed, and may fail on every node."""
+    """An attempt has failed, and might fail on every node."""
     STALLED = enum.auto()
     """The address neither comes up nor fails."""
 
@@ -37,11 +37,11 @@ class Finding(NamedTuple):
     origin: Origin
 
 
-_WELL = Health()
+_HEALTHY = Health()
 
 
-def judge_address(standby: Sequence[Health], held: Sequence[Health | None], *, is_exclusive: bool) -> Finding:
-    """Return the worst health of an address's announcers, with the largest shortfall. Ties go to the first announcer.
+def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *, is_exclusive: bool) -> Finding:
+    """Return the worst health of an address's announcers, with the largest `shortfall`. The first announcer wins ties.
 
     :param standby: for each announcer, its report on the prepared address.
     :param held: for each announcer, its last report in this tenure, which replaces the other; None: it has made none.
@@ -49,17 +49,17 @@ def judge_address(standby: Sequence[Health], held: Sequence[Health | None], *, i
         then in use for all nodes.
     """
     findings = [
-        Finding(prepared, Origin.FORESEEN) if reported is None else Finding(reported, Origin.REPORTED)
+        Finding(prepared, Origin.KNOWN_IN_ADVANCE) if reported is None else Finding(reported, Origin.REPORTED)
         for prepared, reported in zip(standby, held, strict=True)
     ]
-    health, origin = min(findings, key=_rank, default=(_WELL, Origin.REPORTED))
+    health, origin = min(findings, key=_rank, default=(_HEALTHY, Origin.REPORTED))
     if health.is_in_use and origin is Origin.REPORTED and is_exclusive:
         return Finding(health, Origin.TRIED)
     if health.level is Level.FAILED:
         return Finding(health, origin)
-    shortest = max([health, *standby, *(it.health for it in findings)], key=lambda it: it.shortfall)
-    if shortest is not health:
-        health = evolve(health, shortfall=shortest.shortfall, settle_seconds=shortest.settle_seconds)
+    least_reachable = max([health, *standby, *(it.health for it in findings)], key=lambda it: it.shortfall)
+    if least_reachable is not health:
+        health = evolve(health, shortfall=least_reachable.shortfall, settle_seconds=least_reachable.settle_seconds)
     return Finding(health, Origin.REPORTED)
 
 

@@ -1,10 +1,11 @@
-"""Leadership: the tenure that is made of an election's reports, and the campaign that keeps the order.
+"""Runs this node's candidacy for a group, and turns the election's reports into tenures.
 
-Promise: work that is guarded by a tenure has unwound before the election releases, however the tenure ended:
-cancellation, a lapse of the lease, a loss, an error of the guarded work. An error of the election itself is the
-exception that the Election contract names: it raises without releasing, and the core unwinds.
+A tenure is one uninterrupted period of leadership. All work that depends on a tenure finishes before the election
+releases the lease, whether the tenure ends by cancellation, by expiry, by a lost election or by an error of that work.
+There is one exception: an election that fails raises without releasing, and the core stops the work afterwards.
 
-One decision may move a thousand groups. So a report wakes no task of its campaign until the network has seen all.
+One decision of an election may move a thousand groups. A report therefore wakes no task of the campaign until all
+addresses have been announced.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from anyio import CancelScope, create_task_group, current_time, sleep_forever
 from kubevip._contract.election import Candidacy, Following, Leading
 from kubevip._contract.tenure import Tenure
 from kubevip._contract.toolbox.latest import Latest
+from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.leadership.expiries import Expiries
 from kubevip._runtime.slot import Slot
-from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.work_queue import WorkQueue
 from kubevip.errors import ElectionError
 
@@ -37,16 +38,17 @@ class Campaign:
 
     `tenure` changes when leadership begins or ends, never on a renewal. `leadership` is the election's last report.
 
-    :param takeovers: raises and silences the group's addresses; None: the group has none.
+    :param mover: assigns and silences the group's addresses; None: the group has none.
     """
 
-    def __init__(self, group: str, takeovers: Takeovers | None = None) -> None:
-        self._group, self.takeovers = group, takeovers or Takeovers(WorkQueue())
+    def __init__(self, group: str, mover: AddressMover | None = None) -> None:
+        self._group = group
+        self.mover = mover or AddressMover(WorkQueue())
         self.flush_reports: Callable[[], None] = lambda: None
         """Reports the queued changes of leadership now: the log shows a leadership before its addresses."""
         self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
-        self._tasks: TaskGroup | None = None  # while this node stands
+        self._tasks: TaskGroup | None = None  # while this node is a candidate
         self.leadership: Latest[Leadership] = Latest(Following())
 
     @property
@@ -69,14 +71,17 @@ class Campaign:
         accept: Callable[[], bool] = lambda: True,
         **further: Any,  # Any: each field has its own type
     ) -> None:
-        """Stand until cancelled; unwind all guarded work, then let the election release. One at a time.
+        """Be a candidate until cancelled; then stop all guarded work, and let the election release the lease.
+
+        Only one call may run at a time.
 
         :param stand: `Election.campaign`.
         :param accept: asked at each report of leadership; if it returns False, the report is ignored.
-        :param fitness: as in `Candidacy`; so are the others.
+        :param fitness: see `Candidacy`, also for the remaining parameters.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
-        scope, standing = CancelScope(shield=True), True
+        scope = CancelScope(shield=True)
+        standing = True
 
         def report(now: Leadership) -> None:
             if standing and (isinstance(now, Following) or accept()):  # a late report starts nothing
@@ -107,7 +112,8 @@ class Campaign:
             try:
                 await sleep_forever()  # until cancelled, or campaign() fails
             finally:
-                standing, self._tasks = False, None
+                standing = False
+                self._tasks = None
                 self._end()
                 await self._wait_until_silent()
                 self.leadership.set(Following())
@@ -118,7 +124,7 @@ class Campaign:
 
         Returns only by cancellation, or by an error of `guarded`.
 
-        :raises RuntimeError: when `guarded` returns although the tenure goes on.
+        :raises RuntimeError: when `guarded` returns although the tenure continues.
         """
         await self._tenures.while_filled(guarded, test=lambda tenure: tenure.remaining_seconds > 0)
 
@@ -144,30 +150,30 @@ class Campaign:
             )
             begun._set_rank(now.rank, now.is_draining)
             self._put(begun)
-            self.takeovers.begin(begun)
+            self.mover.begin(begun)
         self.leadership.set(now)
 
     def _end(self, valid_until: float = -math.inf) -> None:
-        """End the tenure for good: a late renewal makes a new one. Guarded work unwinds, by `valid_until` at best."""
+        """End the tenure, so that a late renewal starts a new tenure. Guarded work should stop by `valid_until`."""
         if (held := self.tenure.value) is not None:
-            # first: a kernel lease need not wait until thousands of tasks are woken
+            # Do this first, so that the kernel's lease does not wait until thousands of tasks have been woken.
             held._move(min(held.valid_until, valid_until))
             self._put(None)
-            self.takeovers.end(held)
+            self.mover.end(held)
 
     def _put(self, tenure: Tenure | None) -> None:
         self._tenures.put(tenure)
         self._set_timer(tenure)
 
     def _set_timer(self, tenure: Tenure | None) -> None:
-        """Set a timer for the end of the tenure, in the place of any earlier timer."""
+        """Set a timer for the end of the tenure, instead of any earlier timer."""
         if self._stop_timer is not None:
             self._stop_timer()
             self._stop_timer = None
         if tenure is not None and self._tasks is not None:
-            self._stop_timer = (self.takeovers.expiries or Expiries(self._tasks)).watch(tenure, self._end)
+            self._stop_timer = (self.mover.expiries or Expiries(self._tasks)).watch(tenure, self._end)
 
     async def _wait_until_silent(self) -> None:
-        """Return, also under cancellation, when no address of an earlier tenure answers any more."""
-        await self.takeovers.wait_until_silent(self._group)
+        """Return, even when cancelled, when no address of an earlier tenure answers any more."""
+        await self.mover.wait_until_silent(self._group)
         await self._tenures.unwound()

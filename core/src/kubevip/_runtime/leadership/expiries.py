@@ -22,9 +22,9 @@ class Expiries:
         self._timers: dict[tuple[Lease, float], tuple[CancelScope, dict[Tenure, Callable[[], None]]]] = {}
 
     def watch(self, tenure: Tenure, expired: Callable[[], None]) -> Callable[[], None]:
-        """Call `expired()` when the lease runs out, or at the tenure's current `ends_at`; return how to stop.
+        """Call `expired()` when the lease expires, or at the tenure's `ends_at`; return a function that cancels this.
 
-        The caller stops once in any case, at the latest within `expired`.
+        The caller must call that function exactly once, at the latest within `expired`.
         """
         end = tenure.lease, tenure.ends_at
         if end not in self._timers:

@@ -1,7 +1,8 @@
 """Logs each change of a holder with its cause and its outage, and passes it to the observers.
 
-Groups that move together share one line. The new holder writes it when its addresses are up, because only then it
-knows the outage. An unplanned failover is a warning there; on the other nodes it is information.
+Groups that move together share one line. The new holder writes the line when its addresses are up, because only then
+does it know the length of the outage. The new holder logs an unplanned failover as a warning; the other nodes log it at
+INFO.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.failover")
 
-#: A failover is over when no group or address has moved for so long. One that goes on is logged after so many waits.
+#: A failover is over when nothing has moved for QUIET_SECONDS. A longer failover is logged after MAX_WAITS such
+#: periods.
 QUIET_SECONDS = 0.15
 MAX_WAITS = 20
 

@@ -1,7 +1,10 @@
-"""How much of one group this node could serve, as one number that elections compare; see `abc.SupportsFitness`.
+"""Computes a node's fitness: a number that says how well the node could serve a group.
 
-This module decides nothing. It passes each report through its delay (`delays.py`) into the facts, and publishes the
-number that follows from the facts (`rating.py`). Each part has exactly one reporter, so no report hides another.
+Elections compare this number; see `abc.SupportsFitness`.
+
+The fitness depends on the group's parts: addresses, listeners, health checks and node-wide components. This module only
+connects two others: it delays each report (`delays.py`), stores it as a fact, and publishes the number that follows
+from the facts (`rating.py`). Each part has exactly one reporter, so no report overwrites another.
 """
 
 from __future__ import annotations
@@ -15,18 +18,19 @@ from anyio import current_time, move_on_at
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.leadership.delays import LINK_SETTLE_SECONDS, DelayedCondition
-from kubevip._runtime.leadership.rating import FAILED_CHECK, LAST_CHOICE, STALLED, WELL, Check, Condition, Facts
+from kubevip._runtime.leadership.rating import FAILED_CHECK, HEALTHY, LAST_CHOICE, STALLED, Check, Condition, Facts
 
 if TYPE_CHECKING:
     from kubevip._contract.tenure import Tenure
 
 T = TypeVar("T")
 
-#: The `Health.shortfall` by which a part of the node makes it the last choice: more than any group can lose.
-EVERYTHING = 1e6
+#: A `Health.shortfall` that is larger than any group can lose. Reporting it makes this node the last choice.
+TOTAL_LOSS = 1e6
 
 #: The parts by which `kubevip drain` and a source lower the fitness on purpose.
-DRAIN, _SOURCE = "drain", "source"
+DRAIN = "drain"
+_SOURCE = "source"
 
 
 class Fitness:
@@ -56,7 +60,7 @@ class Fitness:
 
     @property
     def reason(self) -> str:
-        """The worst part and its fault; "" if all is well."""
+        """The least healthy part and its problem; "" if all parts are healthy."""
         return self._facts.find_reason()
 
     @property
@@ -88,7 +92,7 @@ class Fitness:
         self._publish()
 
     def report(self, part: str, health: Health, *, address: str = "") -> None:
-        """Count the health of `part`; a listener names its `address`."""
+        """Record the health of `part`; a listener names its `address`."""
         has_failed = health.level is Level.FAILED
         condition = Condition(int(health.level), 0.0 if has_failed else 1 - health.shortfall, health.reason)
         if has_failed and self._facts.is_address(part):
@@ -96,19 +100,20 @@ class Fitness:
         else:
             self._report(part, condition, 0.0 if address and self.has_many_holders else health.settle_seconds, address)
 
-    def refuse(self, address: str, reason: str, *, is_foreseen: bool) -> None:
-        """Count an address that cannot be held here.
+    def refuse(self, address: str, reason: str, *, is_known_in_advance: bool) -> None:
+        """Record that this node cannot hold an address.
 
-        :param is_foreseen: whether the failure was known before a try, as other nodes know their own. Otherwise another
-            node may fare no better, so the group's other addresses stay here.
+        :param is_known_in_advance: whether the failure was known without an attempt. Other nodes know such failures of
+            their own, too. After a failed attempt another node may fail as well, so the group's other addresses stay
+            here.
         """
-        if is_foreseen:
+        if is_known_in_advance:
             self._report(address, Condition(int(Level.FAILED), 0.0, reason))
         else:
             self._report_failed_try(address, Condition(int(Level.FAILED), 1.0, reason))
 
     def report_stall(self, address: str, reason: str) -> None:
-        """Count an address that neither comes up nor fails. This node is then unfit for the whole group."""
+        """Record that an address neither comes up nor fails. This node is then unfit for the whole group."""
         self._report_failed_try(address, Condition(STALLED, 0.0, reason))
 
     def raised(self, address: str) -> None:
@@ -125,7 +130,11 @@ class Fitness:
 
     def set_choice(self, *, is_drained: bool = False, is_second: bool = False, is_last: bool = False) -> None:
         """Lower the fitness on purpose, as the flags of `Group` say. Without a reason: it is no problem."""
-        level = Level.FAILED if is_drained else LAST_CHOICE if is_last else Level.GOOD
+        level: int = Level.GOOD
+        if is_drained:
+            level = Level.FAILED
+        elif is_last:
+            level = LAST_CHOICE
         self._facts.set_condition(_SOURCE, Condition(int(level)))
         self._facts.role = self._facts.role._replace(is_second_choice=is_second and not is_drained)
         self._publish()
@@ -147,14 +156,16 @@ class Fitness:
         self._facts.checks[part] = self._check(part)._replace(is_pending=True)
         self._publish()
 
-    def report_check(self, part: str, failure: str | None, *, is_doubted: bool) -> None:
-        """Count a check's verdict, which is good without a `failure`, and whether its last answer was bad."""
-        self._facts.checks[part] = Check(passes=failure is None, is_doubted=is_doubted, weight=self._check(part).weight)
-        self._report(part, WELL if failure is None else Condition(FAILED_CHECK, reason=failure))
+    def report_check(self, part: str, failure: str | None, *, last_probe_failed: bool) -> None:
+        """Record a check's state, which is passing if `failure` is None, and whether its last probe failed."""
+        self._facts.checks[part] = Check(
+            passes=failure is None, last_probe_failed=last_probe_failed, weight=self._check(part).weight
+        )
+        self._report(part, HEALTHY if failure is None else Condition(FAILED_CHECK, reason=failure))
         self._publish()
 
     def report_weight(self, part: str, weight: int) -> None:
-        """Count a weighted check, which changes the node's priority and not its fitness."""
+        """Record the result of a weighted check, which changes the node's priority and not its fitness."""
         self._facts.checks[part] = self._check(part)._replace(weight=weight)
         self._publish()
 
@@ -164,7 +175,7 @@ class Fitness:
     # Delays
 
     async def run(self) -> None:
-        """Count the reports that had to wait, until cancelled."""
+        """Apply the delayed reports when they are due, until cancelled."""
         while True:
             seen = self.delays.value
             with move_on_at(self._timers[0][0] if self._timers else math.inf):
@@ -174,8 +185,8 @@ class Fitness:
     def _delayed(self, part: str, address: str = "") -> DelayedCondition:
         if part not in self._parts:
             self._parts[part] = DelayedCondition(address)
-            if address:  # a listener that is well counts too, as one of the address's ports
-                self._facts.set_condition(part, WELL, address)
+            if address:  # a healthy listener counts too, as one of the address's ports
+                self._facts.set_condition(part, HEALTHY, address)
                 self._publish()
         return self._parts[part]
 
@@ -196,19 +207,20 @@ class Fitness:
     def _advance_timers(self, until: float) -> None:
         due: dict[str, None] = {}
         while self._timers and self._timers[0][0] <= until:
-            due[heapq.heappop(self._timers)[1]] = None
+            _, part = heapq.heappop(self._timers)
+            due[part] = None
         for part in due:
             self._advance(part)
 
     def _advance(self, part: str) -> None:
-        """Let the reports of a part count whose delay is over, and set a timer for the next."""
+        """Apply the reports of a part whose delay is over, and set a timer for its next report."""
         if (delayed := self._parts.get(part)) is None:
             return
         due = delayed.advance(current_time(), self._facts.role)
         if due < math.inf:
             heapq.heappush(self._timers, (due, part))
             self.delays.set(self.delays.value + 1)
-        if delayed.counted != self._facts.condition_of(part):  # thousands report the same again in a takeover
+        if delayed.counted != self._facts.condition_of(part):  # thousands report the same again in a failover
             self._facts.set_condition(part, delayed.counted, delayed.address)
             self._publish()
 

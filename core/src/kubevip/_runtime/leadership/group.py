@@ -1,4 +1,4 @@
-"""One group: stands for it, and makes room for others while this node cannot serve it."""
+"""The task of one group: it takes part in the election, and steps down while this node cannot serve the group."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import Group, VirtualIP
     from kubevip._contract.election import Leadership
+    from kubevip._runtime.address_mover import AddressMover
     from kubevip._runtime.context import Context
     from kubevip._runtime.slot import Slot
-    from kubevip._runtime.takeovers import Takeovers
     from kubevip.abc import Announcer, Election
 
 logger = logging.getLogger("kubevip.leadership")
@@ -36,20 +36,21 @@ logger = logging.getLogger("kubevip.leadership")
 #: How long an election may take to release after its addresses are gone.
 GRACE_SECONDS = 1.0
 
-#: How long an unfit leader stands aside so that another node can take over.
+#: How long an unfit leader stays out of the election, so that another node can take over.
 ASIDE_SECONDS = 2.0
 
-#: An unfit leader that got the group back, because no other node took it, holds it for so long before it offers it
-#: again: an unfit holder is better than none, and each offer silences the addresses.
+#: If no other node took over, the unfit leader keeps the group this long before it steps down again. An unfit holder is
+#: better than no holder, and each attempt to step down silences the addresses.
 HOLD_SECONDS = 60.0
 
-#: A node that may not hold a group, and was elected, stands aside for so long unless its checks pass.
+#: A node that was elected but may not hold the group stays out of the election this long, or until its checks pass.
 BARRED_SECONDS = 5.0
 
-#: A group with many holders waits so long for the first answers of its checks. An upgrade keeps its routes for longer.
+#: A group with many holders waits this long for the first answers of its checks. An upgrade keeps its routes for
+#: longer.
 FIRST_ANSWER_SECONDS = 4.0
 
-#: With `whenUnfit: withdraw` an elected node may refuse the group. It counts as the holder after so long.
+#: With `whenUnfit: withdraw` an elected node may refuse the group. It counts as the holder after this long.
 CONFIRM_SECONDS = 2.0
 
 _WITHDRAWN = "; so this node holds none of the group (whenUnfit: withdraw)"
@@ -58,35 +59,38 @@ _WITHDRAWN = "; so this node holds none of the group (whenUnfit: withdraw)"
 class GroupState:
     """A group's campaign and this node's fitness for it; both outlive every restart around the group."""
 
-    def __init__(self, name: str, takeovers: Takeovers | None = None) -> None:
-        self.campaign = Campaign(name, takeovers)
+    def __init__(self, name: str, mover: AddressMover | None = None) -> None:
+        self.campaign = Campaign(name, mover)
         self.fitness = Fitness(self.campaign.tenure)
 
 
 class GroupStates(dict[str, GroupState]):
     """The state of each group, by name; a missing state is made when it is looked up."""
 
-    def __init__(self, takeovers: Takeovers) -> None:
-        self._takeovers = takeovers
-        self._unwell: dict[str, Health] = {}
-        self._unwell_since: dict[str, float] = {}
+    def __init__(self, mover: AddressMover) -> None:
+        self._mover = mover
+        self._unhealthy: dict[str, Health] = {}
+        self._unhealthy_since: dict[str, float] = {}
 
     def __missing__(self, group: str) -> GroupState:
-        group_state = self[group] = GroupState(group, self._takeovers)
-        for part, health in self._unwell.items():
+        group_state = self[group] = GroupState(group, self._mover)
+        for part, health in self._unhealthy.items():
             group_state.fitness.report(part, health)
         return group_state
 
     def report_for_all(self, part: str, health: Health) -> None:
-        """Count a part of the node itself for the fitness of every group, future groups included."""
-        if health == (before := self._unwell.get(part, Health())):
+        """Report the health of a node-wide component to the fitness of every group, including future groups."""
+        before = self._unhealthy.get(part, Health())
+        if health == before:
             return
-        self._unwell.pop(part, None)
-        since = self._unwell_since.pop(part, current_time())
+        self._unhealthy.pop(part, None)
+        since = self._unhealthy_since.pop(part, current_time())
         if health != Health():
-            self._unwell[part], self._unwell_since[part] = health, since
-        # A lasting fault may be one that all share, so its end counts like any rise. That of a drain counts at once.
-        is_counted = part in self._unwell or 0 < before.settle_seconds < current_time() - since
+            self._unhealthy[part] = health
+            self._unhealthy_since[part] = since
+        # A long fault may have affected all nodes, so the recovery from it is delayed like any other recovery. The end
+        # of a drain applies at once.
+        is_counted = part in self._unhealthy or 0 < before.settle_seconds < current_time() - since
         for group_state in self.values():
             if is_counted:
                 group_state.fitness.report(part, health)
@@ -95,7 +99,7 @@ class GroupStates(dict[str, GroupState]):
 
 
 class GroupTask:
-    """Stand for one group until cancelled."""
+    """Takes part in the election of one group until cancelled."""
 
     def __init__(
         self,
@@ -106,9 +110,16 @@ class GroupTask:
         context: Context,
         vips: Callable[[], Collection[VirtualIP]] = tuple,
     ) -> None:
-        self._group, self._state, self._election, self._announcers = group, group_state, election, tuple(announcers)
-        self._store, self._observers, self._rng = context.store, context.observers, context.rng
-        self._unheld_groups, self._queue, self._vips = context.unheld_groups, context.queue, vips
+        self._group = group
+        self._state = group_state
+        self._election = election
+        self._announcers = tuple(announcers)
+        self._store = context.store
+        self._observers = context.observers
+        self._rng = context.rng
+        self._unheld_groups = context.unheld_groups
+        self._queue = context.queue
+        self._vips = vips
         self._stalls = context.stalls
         self._failovers = context.failovers
         self._problem = ""
@@ -116,17 +127,17 @@ class GroupTask:
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
         self._reported: Leadership = Following()
-        self._unreported: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
+        self._unreported: list[tuple[Leadership, str]] = []  # each with the reason why the candidacy ended, if it did
         self._store.groups[group.name] = self._status
         group_state.fitness.has_many_holders = group.has_many_holders
         group_state.campaign.flush_reports = self._report_changes
 
     async def run(self) -> None:
-        """Stand until cancelled; afterwards the addresses are silent, and the group is released."""
+        """Be a candidate until cancelled. On return the addresses are silenced, and the lease is released."""
         fitness = self._state.fitness
 
         def count_delayed(delays: int) -> None:
-            if delays:  # most groups are never unwell, and need no task for that
+            if delays:  # most groups never have a delayed report, and need no task for that
                 stop_following()
                 tg.start_soon(fitness.run)
 
@@ -151,7 +162,7 @@ class GroupTask:
                             await fitness.pending_checks.wait_until(lambda pending: not pending)
                     await supervise(
                         f"group {self._group.name}",
-                        lambda: self._election.while_filled(self._stand),
+                        lambda: self._election.while_filled(self._run_candidacy),
                         failed=self._failed,
                         rng=self._rng,
                     )
@@ -178,7 +189,7 @@ class GroupTask:
             self._offer_again(announcer.content.value)
 
     def _offer_again(self, announcer: Announcer | None) -> None:
-        """Make the election ask for `_soonest_takeover` again, if this announcer needs time to fall silent."""
+        """Make the election ask for `_min_failover_seconds` again, if this announcer needs time to fall silent."""
         if getattr(announcer, "soonest_takeover_seconds", 0.0):
             offered = self._state.fitness.offered
             offered.set(offered.value)
@@ -188,16 +199,20 @@ class GroupTask:
         """Whether this node may not hold the group now, even if no other node can."""
         return self._group.withdraws_when_unfit and not self._state.fitness.passes_checks.value
 
-    async def _stand(self, election: Election) -> None:
-        """Stand; stand aside while unfit, if the election does not look after fitness or this node may not hold."""
-        self._problem, fitness = "", self._state.fitness
+    async def _run_candidacy(self, election: Election) -> None:
+        """Run the campaign, and step down while this node is unfit.
+
+        An election with `SupportsFitness` moves the group itself. Then this node steps down only if it may not hold it.
+        """
+        self._problem = ""
+        fitness = self._state.fitness
         campaign = partial(
             self._state.campaign.run,
             election.campaign,
             fitness=fitness.offered,
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
-            soonest_takeover=self._soonest_takeover,
+            soonest_takeover=self._min_failover_seconds,
             vips=self._vips,
             is_drained=fitness.is_drained,
             is_second_choice=fitness.is_second_choice,
@@ -219,12 +234,13 @@ class GroupTask:
                 with candidacy:
                     await campaign(accept=partial(self._accept, candidacy))
                 tg.cancel_scope.cancel()
-            if self._is_barred:  # it stands again after a while all the same: only a candidate learns who holds
+            if self._is_barred:  # rejoin after a while anyway, because only a candidate learns the holder
                 with move_on_after(BARRED_SECONDS):
                     await fitness.passes_checks.wait_until(bool)
                 continue
             hold = HOLD_SECONDS
-            name, reason = self._group.name, fitness.reason
+            name = self._group.name
+            reason = fitness.reason
             logger.warning("standing aside group=%s seconds=%.0f reason=%r", name, ASIDE_SECONDS, reason)
             await sleep(ASIDE_SECONDS)
 
@@ -238,7 +254,7 @@ class GroupTask:
         while self._state.campaign.tenure.value is None or self._accept(candidacy):
             await self._state.fitness.passes_checks.wait_for_change(self._state.fitness.passes_checks.value)
 
-    def _soonest_takeover(self) -> float:
+    def _min_failover_seconds(self) -> float:
         """Return the seconds that the group's slowest announcer needs to fall silent; see `SupportsTakeover`."""
         services: list[object] = [announcer.content.value for announcer in self._announcers]
         return max([getattr(one, "soonest_takeover_seconds", 0.0) for one in services], default=0.0)
@@ -268,8 +284,8 @@ class GroupTask:
         )
         self._store.touch()
 
-    def _why_not_standing(self) -> str:
-        """Say why this node has ended its candidacy; "" while it stands."""
+    def _why_not_candidate(self) -> str:
+        """Return why this node has ended its candidacy; "" while it is a candidate."""
         if self._state.campaign.is_standing:
             return ""
         if self._election.content.value is None:
@@ -277,16 +293,16 @@ class GroupTask:
         return self._why_unable() or f"election {self._group.election} failed"
 
     def _why_unable(self) -> str:
-        """Say why this node can hold nothing of the group; "" if it can."""
+        """Return why this node can hold nothing of the group; "" if it can."""
         fitness = self._state.fitness
         if fitness.is_drained.value:
             return "this node is drained"
         return f"this node is unfit: {fitness.reason}" if fitness.value.value == 0 else ""
 
     def _note_leadership(self, now: Leadership) -> None:
-        self._stalls.wake()  # not through the queue, which waits for a takeover that hangs
+        self._stalls.wake()  # not through the queue, which waits for a failover that hangs
         if not self.is_stopping:
-            self._unreported.append((now, self._why_not_standing()))
+            self._unreported.append((now, self._why_not_candidate()))
             self._queue.call_later([self._report_changes], is_cheap=True)
 
     def _report_changes(self) -> None:
@@ -300,7 +316,8 @@ class GroupTask:
                 return
             case Leading(term=term, cause=cause):
                 logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
-                name, cause = self._group.name, cause or Cause(why="")
+                name = self._group.name
+                cause = cause or Cause(why="")
                 self._observers.notify(
                     "leading", f"leads {name}", group=name, term=term, why=cause.why, kind=cause.kind
                 )
@@ -354,11 +371,13 @@ class GroupTask:
         self._store.touch()
 
     def _status(self) -> GroupStatus:
-        tenure, now = self._state.campaign.tenure.value, self._state.campaign.leadership.value
+        tenure = self._state.campaign.tenure.value
+        now = self._state.campaign.leadership.value
         fitness = self._state.fitness
         is_held_elsewhere = isinstance(now, Following) and now.leader not in (None, self._store.node)
         reason = fitness.unexpected_reason if is_held_elsewhere or self._group.has_many_holders else fitness.reason
-        is_barred = self._is_barred and bool(reason)
+        if self._is_barred and reason:
+            reason += _WITHDRAWN
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
@@ -367,7 +386,7 @@ class GroupTask:
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
             fitness=fitness.value.value,
-            problem=self._problem or reason + _WITHDRAWN * is_barred,
+            problem=self._problem or reason,
             needs_spare=1 not in fitness.expected_healthy.values(),
             has_many_holders=self._group.has_many_holders,
         )

@@ -1,4 +1,4 @@
-"""Runs one health check of a group in a task of its own: however long an answer takes, no renewal waits for it."""
+"""Runs each health check of a group in its own task, so that a slow probe never delays a lease renewal."""
 
 from __future__ import annotations
 
@@ -23,28 +23,35 @@ logger = logging.getLogger("kubevip.health")
 STALE_SECONDS = 0.005
 
 #: The node itself; the check's own configuration names the real target.
-HERE = Target(address="127.0.0.1", port=0)
+THIS_NODE = Target(address="127.0.0.1", port=0)
 
 
-class Tally:
-    """Counts answers. `verdict` is None before the first answer, which counts by itself.
+class RiseFallCounter:
+    """Turns probe results into a stable `verdict`, which is None until the first result sets it.
 
-    After that `fall` bad answers in a row turn it, and `rise` good ones turn it back.
+    After that, `fall` failed probes in a row make the verdict False, and `rise` successful probes make it True.
     """
 
     def __init__(self, *, rise: int, fall: int) -> None:
         self.verdict: bool | None = None
-        self._rise, self._fall, self._against = rise, fall, 0
+        self._rise = rise
+        self._fall = fall
+        self._contrary_results = 0
 
     def count(self, is_good: bool, *, is_certain: bool = False) -> bool:
-        """Count an answer; say whether the verdict changed. A certain answer turns it alone."""
+        """Count a result; return whether the verdict changed. A certain result changes the verdict at once."""
         if is_good == self.verdict:
-            self._against = 0
+            self._contrary_results = 0
             return False
-        self._against += 1
-        if self.verdict is not None and not is_certain and self._against < (self._rise if is_good else self._fall):
+        self._contrary_results += 1
+        if (
+            self.verdict is not None
+            and not is_certain
+            and self._contrary_results < (self._rise if is_good else self._fall)
+        ):
             return False
-        self.verdict, self._against = is_good, 0
+        self.verdict = is_good
+        self._contrary_results = 0
         return True
 
 
@@ -58,15 +65,20 @@ class NodeCheckTask:
         self, group: str, check: NodeCheck, slot: Slot[Check], fitness: Fitness, context: Context, number: int = 1
     ) -> None:
         self._part = "health check" if number == 1 else f"health check {number}"
-        self._group, self._check, self._slot, self._fitness = group, check, slot, fitness
-        self._tally = Tally(rise=check.rise, fall=check.fall)
-        self._store, self._observers, self._rng = context.store, context.observers, context.rng
+        self._group = group
+        self._check = check
+        self._slot = slot
+        self._fitness = fitness
+        self._counter = RiseFallCounter(rise=check.rise, fall=check.fall)
+        self._store = context.store
+        self._observers = context.observers
+        self._rng = context.rng
         self._failure: str | None = None
         fitness.expected_healthy.pop(self._part, None)
         if check.expect_healthy is not None:
             fitness.expected_healthy[self._part] = check.expect_healthy
         if check.weight:  # an edit may have given it that
-            fitness.report_check(self._part, None, is_doubted=False)
+            fitness.report_check(self._part, None, last_probe_failed=False)
             fitness.report_weight(self._part, max(check.weight, 0))
         else:
             fitness.report_weight(self._part, 0)
@@ -89,24 +101,24 @@ class NodeCheckTask:
     async def _watch(self, check: Check) -> None:
         while True:
             due = current_time() + self._check.interval_seconds
-            result = await self._ask(check)
+            result = await self._probe(check)
             self._count(result)
             with move_on_at(due):
                 await (result.wait_until_stale or sleep_forever)()
                 await sleep(STALE_SECONDS)
 
-    async def _ask(self, check: Check) -> CheckResult:
+    async def _probe(self, check: Check) -> CheckResult:
         with move_on_after(self._check.timeout_seconds):
-            return await check.probe(HERE)
+            return await check.probe(THIS_NODE)
         return CheckResult(is_good=False, reason=f"no answer within {self._check.timeout_seconds:g} s")
 
     def _count(self, result: CheckResult) -> None:
-        if self._tally.count(result.is_good, is_certain=result.is_certain):
+        if self._counter.count(result.is_good, is_certain=result.is_certain):
             self._change_verdict(result)
         if weight := self._check.weight:
             self._fitness.report_weight(self._part, max(weight, 0) if self._failure is None else min(weight, 0))
         else:
-            self._fitness.report_check(self._part, self._failure, is_doubted=not result.is_good)
+            self._fitness.report_check(self._part, self._failure, last_probe_failed=not result.is_good)
 
     def _change_verdict(self, result: CheckResult) -> None:
         self._failure = None if result.is_good else result.reason

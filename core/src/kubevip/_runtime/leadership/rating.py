@@ -1,8 +1,9 @@
 """The fitness of a node for one group, as a pure function of the current facts. No clock, and no history.
 
-A group has parts: addresses, their listeners, checks, and parts of the node itself. Each part has one `Condition`.
-`find_loss` says what one address with its listeners, or one other part, costs the group. `rate` turns the losses into
-the numbers that elections compare. `Facts` stores the arguments of both, so that one change looks at one address.
+A group has parts: addresses, their listeners, health checks, and node-wide components. Each part has one `Condition`.
+`find_loss` computes how much service the group loses through one address with its listeners, or through one other part.
+`rate` turns these losses into the numbers that elections compare. `Facts` stores the arguments of both functions, so
+that a change recomputes only one address.
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ from kubevip._contract.health import Level
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-#: The fitness of a node that serves no client, of a last choice, and from which on a node serves all clients.
-SERVES_NONE, LAST_CHOICE, SERVES_ALL = 1, 2, 50
+#: Fitness values: a node that serves no client; a node that is the last choice; the minimum for serving all clients.
+SERVES_NONE = 1
+LAST_CHOICE = 2
+SERVES_ALL = 50
 
 #: The level of a failed check. It differs from `Level.FAILED`, so that `Rating.without_checks` can ignore it.
 FAILED_CHECK = -1
@@ -31,7 +34,7 @@ STALLED = -2
 class Condition(NamedTuple):
     """The condition of one part. An address with the level `Level.FAILED` is down.
 
-    `served` is the share of its clients that this node serves as well as another node would: 1 less the shortfall.
+    `served` is the share of the part's clients that this node can serve: 1 minus `Health.shortfall`.
     """
 
     level: int = int(Level.GOOD)
@@ -44,7 +47,7 @@ class Condition(NamedTuple):
         return self.level, self.served
 
 
-WELL = Condition()
+HEALTHY = Condition()
 
 
 class Check(NamedTuple):
@@ -52,7 +55,7 @@ class Check(NamedTuple):
 
     passes: bool | None = None
     """None before the first answer."""
-    is_doubted: bool = False
+    last_probe_failed: bool = False
     """Whether the last answer was bad, even if the check needs more bad answers to fail."""
     is_pending: bool = False
     """Whether the check has not answered since it was started or edited."""
@@ -80,7 +83,7 @@ class Loss(NamedTuple):
     ports: int = 0
     """The ports that serve nobody, in thousandths. An address without listeners counts as one port."""
     reach: int = 0
-    """Likewise, for an address that only some clients reach."""
+    """The share of ports that clients cannot reach, in thousandths, if only some clients reach the address."""
 
 
 class Rating(NamedTuple):
@@ -100,15 +103,15 @@ def find_loss(own: Condition, listeners: Collection[Condition], moves_group: boo
     """
     is_down = moves_group is not None and own.level <= Level.FAILED
     level = _level_of(own, moves_group)
-    unwell = [it for it in listeners if it is not WELL]
-    level = min([Level.GOOD if level == FAILED_CHECK else level, *(it.level for it in unwell)])
+    unhealthy = [it for it in listeners if it is not HEALTHY]
+    level = min([Level.GOOD if level == FAILED_CHECK else level, *(it.level for it in unhealthy)])
     ports = len(listeners) or 1
     unreached = round(1000 * ports * (1 - own.served))
     if moves_group is None:
         return Loss(level, fails_check=own.level == FAILED_CHECK, ports=unreached)
     if not moves_group:
         return Loss(level, is_address=True, is_down=is_down)
-    lost = round(1000 * math.fsum(1 - it.served for it in unwell))
+    lost = round(1000 * math.fsum(1 - it.served for it in unhealthy))
     if is_down:
         return Loss(level, is_address=True, is_down=True, serves_nobody=True, ports=max(unreached, lost))
     return Loss(level, is_address=True, serves_nobody=lost >= 1000 * ports, ports=lost, reach=unreached)
@@ -130,7 +133,8 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
     # Routers choose among many holders, so a holder that only some of them reach need not give way.
     lost = sum((it.ports + (0 if role.has_many_holders else it.reach)) * count for it, count in losses.items()) / 1000
     if lost or role.is_second_choice:
-        # Logarithmic: one more fault shows beside a few that all nodes share, and thousands still fit the scale.
+        # The scale is logarithmic, so that one more fault is visible next to a few faults that all nodes share, and
+        # thousands of faults still fit.
         share = (SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
         level = min(level, max(share, LAST_CHOICE))
     addresses = [it for it in losses if it.is_address]
@@ -141,7 +145,7 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
     value = 0 if any(it.fails_check for it in losses) else int(level)
     return Rating(
         value=value,
-        offered=0 if not role.is_holder and any(it.is_doubted for it in checks) else value,
+        offered=0 if not role.is_holder and any(it.last_probe_failed for it in checks) else value,
         without_checks=int(level),
         # A check that an edit adds ends no tenure before its first answer.
         passes_checks=all(role.is_holder if it.passes is None else it.passes for it in checks),
@@ -153,21 +157,21 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
 class _Subject:
     """An address with its listeners, or another part: the arguments of `find_loss`, and its result."""
 
-    own: Condition = WELL
+    own: Condition = HEALTHY
     listeners: dict[str, Condition] = field(factory=dict[str, Condition])
     moves_group: bool | None = None
     loss: Loss | None = None
 
 
 class Facts:
-    """The facts that count now. Each setter replaces one fact, so their order has no effect on the result."""
+    """The current facts about all parts. Each setter replaces one fact, so the order of calls does not matter."""
 
     def __init__(self) -> None:
         self.role = Role()
         self.checks: dict[str, Check] = {}
         self._subjects: dict[str, _Subject] = {}
         self._losses = Counter[Loss]()
-        self._unwell: dict[str, Condition] = {}
+        self._unhealthy: dict[str, Condition] = {}
 
     def is_address(self, part: str) -> bool:
         """Return whether a part is an address of the group."""
@@ -175,7 +179,7 @@ class Facts:
 
     def condition_of(self, part: str) -> Condition:
         """Return the condition of a part."""
-        return self._unwell.get(part, WELL)
+        return self._unhealthy.get(part, HEALTHY)
 
     def set_address(self, part: str, moves_group: bool | None) -> None:
         """Make a part an address of the group; see `find_loss`."""
@@ -184,13 +188,13 @@ class Facts:
 
     def set_condition(self, part: str, condition: Condition | None, address: str = "") -> None:
         """Replace the condition of a part, or remove it with None. A listener names its address."""
-        if condition is None or condition == WELL:
-            self._unwell.pop(part, None)
+        if condition is None or condition == HEALTHY:
+            self._unhealthy.pop(part, None)
         else:
-            self._unwell[part] = condition
+            self._unhealthy[part] = condition
         subject = self._subjects.setdefault(address or part, _Subject())
         if not address:
-            subject.own = condition or WELL
+            subject.own = condition or HEALTHY
         elif condition is None:
             subject.listeners.pop(part, None)
         else:
@@ -204,7 +208,7 @@ class Facts:
     def find_reason(self, ignored: Collection[str] = ()) -> str:
         """Name the worst part that is not `ignored`, and its fault; of equally bad parts, the first by name."""
         ranked: list[tuple[int, bool, float, str, str]] = []
-        for part, condition in self._unwell.items():
+        for part, condition in self._unhealthy.items():
             if part in ignored:
                 continue
             level = _level_of(condition, self._subjects[part].moves_group if part in self._subjects else None)
@@ -220,7 +224,7 @@ class Facts:
             self._losses[subject.loss] -= 1
             if not self._losses[subject.loss]:
                 del self._losses[subject.loss]
-        if subject.moves_group is None and subject.own == WELL and not subject.listeners:
+        if subject.moves_group is None and subject.own == HEALTHY and not subject.listeners:
             del self._subjects[name]
             return
         subject.loss = find_loss(subject.own, subject.listeners.values(), subject.moves_group)

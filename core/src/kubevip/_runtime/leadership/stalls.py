@@ -1,7 +1,8 @@
 """Notices that this node leads a group, and one of its addresses or listeners neither comes up nor fails.
 
-An announcer or a proxy that fails says so. One that hangs says nothing, and its node would keep the group for ever.
-So this module asks each address once a second what it waits for. It knows no causes, and so it covers all of them.
+An announcer or a proxy that fails reports an error. A plugin that hangs reports nothing, and its node would keep the
+group for ever. This module therefore polls each address once a second for what it is waiting for. That detects a hang
+whatever its cause is.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ logger = logging.getLogger("kubevip.vip")
 #: How long an address may wait while no other waiting address comes up. Thousands wait for each other in a failover.
 STALL_SECONDS = 4.0
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 
 class Wait(NamedTuple):
@@ -43,7 +44,7 @@ class Watched(Protocol):
         """Return what the address waits for; None if it is served, has failed, or is not this node's to hold."""
 
     def note_stall(self, reason: str) -> None:
-        """Count the address as stalled for that reason; "": it waits no longer."""
+        """Mark the address as stalled for that reason; "" means that the stall has ended."""
 
 
 @define
@@ -64,25 +65,25 @@ class StallWatch:
         self._woken = Event()
 
     def wake(self) -> None:
-        """Look at all addresses soon, because something has changed."""
+        """Poll all addresses soon, because something has changed."""
         self._woken.set()
 
     async def run(self, changes: Latest[int]) -> None:
         """Watch until cancelled. Each change of `changes` wakes the watch."""
-        # The watch counts its own looks and not the time, so a machine that was paused finds no stall.
+        # Count polls instead of elapsed time, so that a paused machine does not report a stall when it resumes.
         stop_following = changes.follow(lambda _: self.wake())
         try:
             while True:
                 if not self._waiting:
                     await self._woken.wait()
-                await sleep(LOOK_SECONDS)
+                await sleep(POLL_SECONDS)
                 self._woken = Event()
-                await self._look()
+                await self._poll()
         finally:
             stop_following()
 
-    async def _look(self) -> None:
-        """Report the addresses that have stalled or recovered since the last look."""
+    async def _poll(self) -> None:
+        """Report the addresses that have stalled or recovered since the last poll."""
         found = [(address, address.find_wait()) async for address in in_turns(tuple(self.addresses), CHEAP_PER_TURN)]
         waits = {address: wait for address, wait in found if wait is not None}
         over = [it for it, known in self._waiting.items() if it not in waits or waits[it].tenure is not known.tenure]
@@ -95,7 +96,7 @@ class StallWatch:
             if known is None:
                 self._waiting[address] = _Waiting(wait.tenure)
             elif not over and not known.has_stalled:
-                known.seconds += LOOK_SECONDS
+                known.seconds += POLL_SECONDS
                 limit = round(STALL_SECONDS + wait.extra_seconds)
                 if known.seconds >= limit:
                     known.has_stalled = True

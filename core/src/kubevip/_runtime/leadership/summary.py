@@ -1,4 +1,4 @@
-"""Sums up a takeover for the log: two lines, in however many parts its groups and addresses came."""
+"""Summarizes a failover in two log lines, even if its groups and addresses moved in many batches."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from kubevip.status import list_some
 
 logger = logging.getLogger("kubevip.takeover")
 
-#: A takeover is over when no part has come for so long. One that goes on is summed up after so many such times.
-OVER_SECONDS, MOST_WAITS = 0.15, 20
+#: A failover is over when no batch has come for this long. A longer failover is logged after `MAX_WAITS` such periods.
+QUIET_SECONDS = 0.15
+MAX_WAITS = 20
 
 
 class Summary:
@@ -22,28 +23,32 @@ class Summary:
     def __init__(self) -> None:
         self._is_taking = True
         self._groups: list[str] = []
-        self._addresses, self._began, self._ended = 0, math.inf, -math.inf
+        self._addresses = 0
+        self._began = math.inf
+        self._ended = -math.inf
         self._has_more = Event()
 
     def add_group(self, name: str, *, is_taking: bool) -> None:
         """Note a group that this node leads now, or leads no longer."""
-        self._continue_takeover(is_taking)
+        self._continue_failover(is_taking)
         self._groups.append(name)
 
     def add_addresses(self, count: int, began: float, *, is_taking: bool) -> None:
-        """Note that so many addresses were raised, or silenced, between `began` and now."""
+        """Note that this many addresses were assigned, or silenced, between `began` and now."""
         if count:
-            self._continue_takeover(is_taking)
-            self._addresses, self._began, self._ended = self._addresses + count, min(self._began, began), current_time()
+            self._continue_failover(is_taking)
+            self._addresses = self._addresses + count
+            self._began = min(self._began, began)
+            self._ended = current_time()
 
     async def run(self) -> None:
-        """Log each takeover when it is over, until cancelled; the last one is logged at the end."""
+        """Log each failover when it is over, until cancelled; the last one is logged at the end."""
         try:
             while True:
                 await self._has_more.wait()
-                for _ in range(MOST_WAITS):
+                for _ in range(MAX_WAITS):
                     self._has_more = Event()
-                    await sleep(OVER_SECONDS)
+                    await sleep(QUIET_SECONDS)
                     if not self._has_more.is_set():
                         break
                 self._write()
@@ -58,9 +63,11 @@ class Summary:
             logger.info("%s groups %s", leading, list_some(sorted(self._groups)))
         if self._addresses > FEW:
             logger.info("%s %d addresses in %.0f ms", raised, self._addresses, 1000 * (self._ended - self._began))
-        self._groups, self._addresses, self._began = [], 0, math.inf
+        self._groups = []
+        self._addresses = 0
+        self._began = math.inf
 
-    def _continue_takeover(self, is_taking: bool) -> None:
+    def _continue_failover(self, is_taking: bool) -> None:
         if is_taking != self._is_taking:  # the log keeps the order
             self._write()
             self._is_taking = is_taking

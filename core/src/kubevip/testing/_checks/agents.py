@@ -36,7 +36,7 @@ EVENTS: Mapping[str, Mapping[str, object]] = {
     "fit": {"group": "check"},
     "of-a-later-version": {},
 }
-_BURSTS = 100  # of all events: as many as in a takeover of hundreds of groups
+_BURSTS = 100  # of all events: as many as in a failover of hundreds of groups
 
 
 async def check_agent(
@@ -55,7 +55,10 @@ async def check_agent(
 
 
 async def _run(agent: Agent, seconds: float, grace_seconds: float) -> None:
-    scope, ended, thread, wrong = CancelScope(), Event(), threading.get_ident(), list[str]()
+    scope = CancelScope()
+    ended = Event()
+    thread = threading.get_ident()
+    wrong = list[str]()
 
     def report(health: Health) -> None:
         if threading.get_ident() != thread:
@@ -96,7 +99,8 @@ async def check_observer(
     with plain_failures():
         async with make() as observer:
             for name, fields in EVENTS.items():
-                event, began = calls.Event(name=name, message=f"{name}, by the check", fields=fields), time.monotonic()
+                event = calls.Event(name=name, message=f"{name}, by the check", fields=fields)
+                began = time.monotonic()
                 for _ in range(_BURSTS):
                     try:
                         observer.notify(event)

@@ -32,7 +32,7 @@ REFUSAL = "Announcer duty 4 (raises AnnounceError naming the address when it can
 class Wire:
     """The network's view of the address, as the author of the test observes it.
 
-    Where an announcer sends nothing itself (it only puts an address on a device), `count_sent` counts its renewals.
+    Where an announcer sends nothing itself (it only puts an address on an interface), `count_sent` counts its renewals.
     """
 
     is_reachable: Callable[[], Awaitable[bool]]
@@ -74,9 +74,12 @@ class _Announcement:
     def __init__(self, rig: _Rig, tenure: ManualTenure) -> None:
         self.entered = Event()
         self.reports: list[Health] = []
-        self._rig, self._tenure = rig, tenure
-        self._scope, self._left = CancelScope(), Event()
-        self._thread, self._foreign = threading.get_ident(), 0
+        self._rig = rig
+        self._tenure = tenure
+        self._scope = CancelScope()
+        self._left = Event()
+        self._thread = threading.get_ident()
+        self._foreign = 0
 
     async def run(self) -> None:
         try:
@@ -97,7 +100,8 @@ class _Announcement:
         asked = current_time()
         self._scope.cancel()
         await self._left.wait()
-        took, grace = current_time() - asked, self._rig.grace_seconds
+        took = current_time() - asked
+        grace = self._rig.grace_seconds
         require(
             took <= grace + SLACK_SECONDS, IN_AND_OUT, f"leaving took {took:.2f} s {when}, the grace is {grace:g} s"
         )
@@ -125,7 +129,8 @@ async def check_announcer(
 
     :param make: opens an instance, once.
     :param wire: the test's view of the announcer's effects.
-    :param impossible: an address that cannot be raised here, say on a device that does not exist; None: skip that.
+    :param impossible: an address that cannot be assigned here, say on an interface that does not exist; None: skip
+        that.
     :param grace_seconds: how long leaving may take.
     :param quiet_seconds: how long to listen for forbidden frames; longer than the announcer's own interval.
     :raises AssertionError: naming the duty of `kubevip.abc.Announcer` that is broken.

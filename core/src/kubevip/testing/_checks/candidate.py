@@ -1,4 +1,4 @@
-"""One candidacy under observation: the checks of elections judge its reports, and halt it."""
+"""Runs one candidacy for the conformance checks of elections, validates its reports, and can freeze it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kubevip._contract.desired import Placement
 from kubevip._contract.election import Candidacy, Leading
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.testing._duty import SLACK_SECONDS, require
-from kubevip.testing._halting import Brake
+from kubevip.testing._halting import Freezer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,16 +51,20 @@ class Candidate:
         limits: Limits,
         changed: Callable[[Candidate], None] = lambda stand: None,
     ) -> None:
-        self.name, self.group = name, group
+        self.name = name
+        self.group = group
         self.last: Latest[Leadership | None] = Latest(None)
-        self._terms, self._limits, self._changed = terms, limits, changed
+        self._terms = terms
+        self._limits = limits
+        self._changed = changed
         self._problems: list[tuple[str, str]] = []
         self._thread = threading.get_ident()
-        self._scope, self._returned = CancelScope(), Event()
+        self._scope = CancelScope()
+        self._returned = Event()
         self._term: int | None = None
         self._reported_at: float | None = None
         self._longest_interval = 0.0
-        self.brake = Brake()
+        self.freezer = Freezer()
         self.is_disturbed = False
         """Whether the check has halted it or taken its store away; a report may then come after its own end."""
 
@@ -88,7 +92,7 @@ class Candidate:
         )
         try:
             with self._scope:
-                await self.brake.run(election.campaign(candidacy))
+                await self.freezer.run(election.campaign(candidacy))
         except Exception as error:
             require(not self.is_disturbed, RETRIES, f"{self.name} raised {error!r}")
             raise
@@ -117,7 +121,7 @@ class Candidate:
         if self._reported_at is not None and not self.is_disturbed:
             self._longest_interval = max(self._longest_interval, at - self._reported_at)
         self._reported_at = at
-        self.brake.note_report()
+        self.freezer.note_report()
         self.last.set(now)
         self._changed(self)
 
@@ -164,7 +168,8 @@ class Candidate:
         asked = current_time()
         self._scope.cancel()
         await self._returned.wait()
-        took, grace = current_time() - asked, self._limits.grace_seconds
+        took = current_time() - asked
+        grace = self._limits.grace_seconds
         require(took <= grace + SLACK_SECONDS, RELEASE, f"it took {took:.2f} s, the grace was {grace:g} s")
         await sleep(max(self._longest_interval * 2, SLACK_SECONDS / 5))
         self.check()

@@ -35,7 +35,7 @@ class Edits:
     """The test's ways to edit the source's input; each is called from the event loop. None: it cannot be done."""
 
     change: Callable[[], None] | None = None
-    """Changes the input's desired state, each time anew."""
+    """Changes the input's desired state, each time again."""
     touch: Callable[[], None] | None = None
     """Writes the same input again."""
     spoil: Callable[[], None] | None = None
@@ -53,7 +53,8 @@ class _Watch:
         self.published: Latest[tuple[Desired, ...]] = Latest(())
         self.rejected: Latest[tuple[tuple[Problem, ...], ...]] = Latest(())
         self.reload = Latest(0)
-        self._thread, self.is_foreign = threading.get_ident(), False
+        self._thread = threading.get_ident()
+        self.is_foreign = False
         self.feed = Feed(
             publish=self._publish, reject=self._reject, status=Latest(Snapshot(node="n1")), reload=self.reload
         )
@@ -93,7 +94,8 @@ async def check_source(
     with plain_failures():
         async with make() as source:
             watch = _Watch()
-            scope, ended = CancelScope(), Event()
+            scope = CancelScope()
+            ended = Event()
 
             async def run() -> None:
                 with scope:
@@ -113,7 +115,7 @@ async def check_source(
             count = len(watch.published.value)
             await sleep(SLACK_SECONDS)
             require(len(watch.published.value) == count, END, "it published after it had ended")
-            require(not watch.is_foreign, PUBLISH, "it told something from a thread that is not the event loop's")
+            require(not watch.is_foreign, PUBLISH, "it reported from a thread that is not the event loop's")
         async with make() as again:
             if edits.spoil is not None and edits.mend is not None:
                 edits.spoil()
@@ -142,7 +144,7 @@ async def _first(source: ConfigSource, watch: _Watch, seconds: float) -> None:
 
 
 async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
-    """Change, touch, spoil and mend the input, without a reload."""
+    """Change, rewrite, break and repair the input, without a reload."""
     if edits.change is not None:
         await _changes(watch, edits.change, seconds)
     if edits.touch is not None:
@@ -152,7 +154,9 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         require(watch.last == before, PUBLISH, "the same content, written again, was published as something else")
         require(not watch.rejected.value, REJECT, "the same content, written again, was rejected")
     if edits.spoil is not None and edits.mend is not None:
-        before, published, rejected = watch.last, len(watch.published.value), len(watch.rejected.value)
+        before = watch.last
+        published = len(watch.published.value)
+        rejected = len(watch.rejected.value)
         edits.spoil()
         with move_on_after(seconds):
             await watch.rejected.wait_until(lambda all_rejected: len(all_rejected) > rejected)
@@ -165,8 +169,8 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         with move_on_after(seconds):
             await watch.published.wait_until(lambda snapshots: len(snapshots) > published)
         # published again also when it is equal: that is how the core knows that the refusal is over
-        require(len(watch.published.value) > published, PUBLISH, "the source did not publish its mended input")
-        require(watch.last == before, PUBLISH, "the mended input gave another snapshot than before")
+        require(len(watch.published.value) > published, PUBLISH, "the source did not publish its repaired input")
+        require(watch.last == before, PUBLISH, "the repaired input gave another snapshot than before")
     if edits.change is not None:
         await _changes(watch, edits.change, seconds)
 
@@ -181,7 +185,8 @@ async def _changes(watch: _Watch, change: Callable[[], None], seconds: float, du
 
 async def _asked(watch: _Watch, seconds: float) -> None:
     """Ask for a reload of an unchanged input."""
-    before, rejected = watch.last, len(watch.rejected.value)
+    before = watch.last
+    rejected = len(watch.rejected.value)
     watch.reload.set(watch.reload.value + 1)
     await sleep(min(seconds, 1.0))
     require(watch.last == before, PUBLISH, "reading again what had not changed brought something else")
@@ -209,7 +214,8 @@ async def _lose_server(
     async with create_task_group() as tg:
         tg.start_soon(keep_running)
         await _first(source, watch, seconds)
-        before, count = watch.last, len(watch.published.value)
+        before = watch.last
+        count = len(watch.published.value)
         async with away():
             watch.reload.set(watch.reload.value + 1)
             await sleep(seconds)
@@ -235,5 +241,5 @@ async def _refused_at_start(source: ConfigSource, seconds: float) -> None:
         with move_on_after(seconds):
             await watch.rejected.wait_until(bool)
         tg.cancel_scope.cancel()
-    require(bool(watch.rejected.value), REJECT, "unreadable input at start was not told")
+    require(bool(watch.rejected.value), REJECT, "unreadable input at start was not rejected")
     require(not watch.published.value, REJECT, "unreadable input at start was published")

@@ -35,10 +35,10 @@ async def check_election(
     grace_seconds: float = 1.0,
     renewals: int = 3,
 ) -> None:
-    """Check an election that this node wins, alone or as the only one that stands.
+    """Check an election that this node wins, because it is the only candidate.
 
-    Stands twice in each of two openings, then in two groups side by side.
-    It waits for `campaign` to return, so give the test a timeout.
+    Opens the election twice and runs two candidacies each time; then runs two groups concurrently. It waits for
+    `campaign` to return, so give the test a timeout.
 
     :param make: opens an instance; the second opening finds the state that the first has left.
     :param lead_within_seconds: how long this node may take to lead, also right after it released.

@@ -60,7 +60,8 @@ class EchoBackend:
     def __init__(self, name: str, host: str, port: int) -> None:
         self.name = name
         self.backend = Backend(address=host, port=port)
-        self.go_on, self.was_asked = Event(), Event()
+        self.go_on = Event()
+        self.was_asked = Event()
 
     async def _serve(self, stream: SocketStream) -> None:
         async with stream:
@@ -122,7 +123,8 @@ async def slow_request(server: EchoBackend, host: str, port: int, seconds: float
 
     :raises TimeoutError: when it has not arrived there within `seconds`.
     """
-    server.go_on, server.was_asked = Event(), Event()
+    server.go_on = Event()
+    server.was_asked = Event()
     async with connected(host, port) as client:
         await client.send("/slow")
         with fail_after(seconds):

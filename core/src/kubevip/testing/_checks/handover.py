@@ -35,17 +35,20 @@ class Store:
 
 
 class _Contest:
-    """The nodes that stand for one group. Every report is judged at once: no other node may hold then."""
+    """The nodes that compete for one group. At each report of leadership, no other node may hold the group."""
 
     def __init__(self, elections: Sequence[Election], group: str, limits: Limits, tasks: TaskGroup) -> None:
-        self._elections, self._group, self._limits, self._tasks = elections, group, limits, tasks
+        self._elections = elections
+        self._group = group
+        self._limits = limits
+        self._tasks = tasks
         self._standing: dict[int, Candidate] = {}
         self._terms: list[list[int]] = [[] for _ in elections]
         self._leader: Latest[int | None] = Latest(None)
         self._overlaps: list[str] = []
 
     def stand(self) -> None:
-        """Let every node stand that does not."""
+        """Start a candidacy on every node that has none."""
         for node in range(len(self._elections)):
             if node not in self._standing:
                 self._stand(node)
@@ -55,19 +58,20 @@ class _Contest:
         for node in [it for it in self._standing if it != but]:
             await self._standing[node].stop()
             del self._standing[node]
-        self._judge(VALIDITY, "")
+        self._check_invariants(VALIDITY, "")
 
     async def rotate(self) -> None:
-        """Cancel the leader, and let it stand again when another leads: as often as there are nodes."""
+        """Cancel the leader, and restart its candidacy when another node leads. Repeat once for each node."""
         node = await self._led(RELEASE)
         for _ in self._elections:
             await self._standing[node].keeps_leading()
             await self._standing[node].stop()
-            former, node = node, await self._led(RELEASE, but=node)
+            former = node
+            node = await self._led(RELEASE, but=node)
             self._stand(former)
 
     async def halt(self, *, is_before_report: bool) -> None:
-        """Halt the leader until another node leads, as if its process were frozen; then let it go on.
+        """Halt the leader until another node leads, as if its process were frozen; then let it continue.
 
         Right after a report this shows a lease that outlasts its lock. Right before one it shows a lease that counts
         from the answer, and not from the request.
@@ -75,18 +79,19 @@ class _Contest:
         node = await self._led(REPORTS)
         leader = self._standing[node]
         await leader.keeps_leading()
-        await leader.keeps_leading()  # now the brake knows the steps between two reports
+        await leader.keeps_leading()  # now the freezer knows the number of steps between two reports
         leader.is_disturbed = True
-        async with leader.brake.halted(is_before_report=is_before_report) as is_halted:
+        async with leader.freezer.halted(is_before_report=is_before_report) as is_halted:
             if is_halted:  # a lock that lasts as long as a connection lets nobody follow, which is safe
                 await self._wait_for_leader(leader.seconds_left + self._limits.lead_within_seconds, but=node)
         await sleep(SLACK_SECONDS)
-        self._judge(VALIDITY, f" when {leader.name} was halted")
+        self._check_invariants(VALIDITY, f" when {leader.name} was halted")
 
     async def cut_off(self, cut: Callable[[int], AbstractAsyncContextManager[object]]) -> None:
         """Cut the leader off from its store: another has to lead, and afterwards the first has to be able to."""
         node = await self._led(REPORTS)
-        self._standing[node].is_disturbed, when = True, f" when node {node + 1} was cut off from its store"
+        self._standing[node].is_disturbed = True
+        when = f" when node {node + 1} was cut off from its store"
         async with cut(node):
             await self._led(REPORTS, but=node, after_seconds=self._standing[node].seconds_left, when=when)
         await sleep(SLACK_SECONDS)
@@ -96,14 +101,15 @@ class _Contest:
 
     async def restart(self, restart: Callable[[], Awaitable[object]]) -> None:
         """Restart the store under a leader. Then restart it twice under one node, whose terms must not come back."""
-        leader, when = self._standing[await self._led(REPORTS)], " after a restart of the store"
+        leader = self._standing[await self._led(REPORTS)]
+        when = " after a restart of the store"
         await leader.keeps_leading()
         for candidate in self._standing.values():
             candidate.is_disturbed = True
         lease_seconds = leader.seconds_left
         await restart()
         await sleep(lease_seconds)
-        self._judge(RESTART, when)
+        self._check_invariants(RESTART, when)
         await self._led(RETRIES, after_seconds=lease_seconds, when=when)
         for _ in range(2):
             await self.stop()
@@ -112,13 +118,13 @@ class _Contest:
             await self._led(RETRIES, after_seconds=lease_seconds, when=when)
 
     def _stand(self, node: int) -> Candidate:
-        def judge_report(candidate: Candidate) -> None:
+        def check_report(candidate: Candidate) -> None:
             if candidate.is_holding:
                 others = (it for it in self._standing.values() if it.is_holding and it is not candidate)
                 self._overlaps += (f"{it.name} and {candidate.name}" for it in others)
                 self._leader.set(node)
 
-        self._standing[node] = Candidate(f"node {node + 1}", self._group, self._terms[node], self._limits, judge_report)
+        self._standing[node] = Candidate(f"node {node + 1}", self._group, self._terms[node], self._limits, check_report)
         self._tasks.start_soon(self._standing[node].run, self._elections[node])
         return self._standing[node]
 
@@ -134,13 +140,13 @@ class _Contest:
         """Return the node that leads; `duty` is broken if none does in time."""
         seconds = after_seconds + self._limits.lead_within_seconds
         node = await self._wait_for_leader(seconds, but=but)
-        self._judge(VALIDITY, when)
+        self._check_invariants(VALIDITY, when)
         who = "nobody" if but is None else f"nobody but node {but + 1}"
         require(node is not None, duty, f"{who} led {self._group!r} within {seconds:g} s{when}")
         assert node is not None  # for the type checker
         return node
 
-    def _judge(self, duty: str, when: str) -> None:
+    def _check_invariants(self, duty: str, when: str) -> None:
         for candidate in self._standing.values():
             candidate.check()
         for both in self._overlaps:

@@ -1,4 +1,4 @@
-"""Checks a health check's results for a target that is well, ill and well again, and that it can be cancelled."""
+"""Checks a health check against a target that fails and recovers, and checks that a probe can be cancelled."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, create_task_group, current_time, fail_after
 
 from kubevip._contract.calls import CheckResult
-from kubevip._runtime.leadership.node_check import HERE
+from kubevip._runtime.leadership.node_check import THIS_NODE
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
 if TYPE_CHECKING:
@@ -27,14 +27,14 @@ async def check_health_check(
     spoil: Callable[[], Awaitable[None]],
     mend: Callable[[], Awaitable[None]],
     hang: Callable[[], Awaitable[None]] | None = None,
-    target: Target = HERE,
+    target: Target = THIS_NODE,
     answer_within_seconds: float = 5.0,
 ) -> None:
-    """Check a health check whose target is well now.
+    """Check a health check whose target is healthy now.
 
     :param make: opens the check.
-    :param spoil: makes the target ill; it may be called again.
-    :param mend: makes the target well.
+    :param spoil: makes the target unhealthy; it may be called again.
+    :param mend: makes the target healthy.
     :param hang: makes the target silent without an end; None: it cannot be done.
     :param answer_within_seconds: how long the probe of a target that answers may take.
     :raises AssertionError: naming the broken duty.
@@ -54,7 +54,7 @@ async def check_health_check(
                 await _expect(check, target, True, answer_within_seconds)
 
 
-async def _expect(check: Check, target: Target, is_well: bool, seconds: float) -> None:
+async def _expect(check: Check, target: Target, is_healthy: bool, seconds: float) -> None:
     try:
         with fail_after(seconds):
             result = await check.probe(target)
@@ -65,14 +65,15 @@ async def _expect(check: Check, target: Target, is_well: bool, seconds: float) -
         require(False, PROBE, f"it raised {type(error).__name__}: {error}")
         return
     require(isinstance(result, CheckResult), PROBE, f"it returned {result!r}, which is no CheckResult")
-    state = "well" if is_well else "ill"
-    require(result.is_good == is_well, PROBE, f"the target is {state}, and it said {result!r}")
-    require(is_well or bool(result.reason), PROBE, "the target is ill, and it did not say why")
+    state = "well" if is_healthy else "ill"
+    require(result.is_good == is_healthy, PROBE, f"the target is {state}, and it said {result!r}")
+    require(is_healthy or bool(result.reason), PROBE, "the target is ill, and it did not say why")
     require("\n" not in result.reason, PROBE, f"its reason is more than one line: {result.reason!r}")
 
 
 async def _cut(check: Check, target: Target) -> None:
-    scope, ended = CancelScope(), Event()
+    scope = CancelScope()
+    ended = Event()
 
     async def probe() -> None:
         with scope:

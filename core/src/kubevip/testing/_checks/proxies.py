@@ -46,7 +46,8 @@ LOOPBACK = IPv4Address("127.0.0.1")
 NOWHERE = IPv4Address("192.0.2.1")
 
 #: A drain that is short enough to be waited for, and how often to poll for the effects of other processes.
-DRAIN_SECONDS, POLL_SECONDS = 0.5, 0.01
+DRAIN_SECONDS = 0.5
+POLL_SECONDS = 0.01
 ANSWERS_IN_A_ROW = 6
 
 
@@ -81,16 +82,16 @@ class _Rig:
 
         Every new connection must go there soon; the workers of a proxy get a change at different moments.
         """
-        said: str | None = None  # in time
+        response: str | None = None  # in time
         in_a_row = 0
         with move_on_after(self.obey_within_seconds):
             while in_a_row < ANSWERS_IN_A_ROW:
-                said = await ask(host, port, self.obey_within_seconds)
-                in_a_row = in_a_row + 1 if said == who else 0
-                if said != who:
+                response = await ask(host, port, self.obey_within_seconds)
+                in_a_row = in_a_row + 1 if response == who else 0
+                if response != who:
                     await sleep(POLL_SECONDS)
         wanted = repr(who) if who else "an end at once"
-        require(in_a_row == ANSWERS_IN_A_ROW, duty, f"{host}:{port} is answered by {said!r} instead of {wanted}")
+        require(in_a_row == ANSWERS_IN_A_ROW, duty, f"{host}:{port} is answered by {response!r} instead of {wanted}")
 
     def slow_request(self, server: EchoBackend, port: int) -> AbstractAsyncContextManager[Client]:
         return slow_request(server, "127.0.0.1", port, self.obey_within_seconds)
@@ -150,11 +151,13 @@ async def check_proxy(
 
 
 class _Service:
-    """A listener that is served in a task of its own, so that it can be left while clients go on."""
+    """A listener that is served in a task of its own, so that it can be left while clients continue."""
 
     def __init__(self, rig: _Rig, listener: Listener) -> None:
-        self._rig, self._listener = rig, listener
-        self._leave, self._left = Event(), Event()
+        self._rig = rig
+        self._listener = listener
+        self._leave = Event()
+        self._left = Event()
 
     async def run(self, *, task_status: TaskStatus[Serving]) -> None:
         try:
@@ -195,8 +198,8 @@ async def _relay(rig: _Rig, one: EchoBackend, two: EchoBackend) -> None:
             serving.set_backends((two.backend,))
             await rig.answers(port, "two", BACKENDS)
             one.go_on.set()
-            said = await client.answer(rig.obey_within_seconds)
-            require(said == "one", DRAINING, f"a request to the removed backend was answered by {said!r}")
+            response = await client.answer(rig.obey_within_seconds)
+            require(response == "one", DRAINING, f"a request to the removed backend was answered by {response!r}")
         serving.set_backends(())
         await rig.answers(port, "", BACKENDS)
         serving.set_backends((one.backend,))
@@ -216,20 +219,22 @@ async def _reset_bound(rig: _Rig, one: EchoBackend) -> None:
             took = await service.leave()
             require(took <= rig.obey_within_seconds, LEFT, f"leaving a bound listener took {took:.2f} s")
             await rig.closed(port)
-            said = await client.answer(rig.obey_within_seconds)
-            require(said == "", LEFT, f"a client of a bound listener that was left heard {said!r} instead of an end")
+            response = await client.answer(rig.obey_within_seconds)
+            require(
+                response == "", LEFT, f"a client of a bound listener that was left heard {response!r} instead of an end"
+            )
 
 
 async def _drain_unbound(rig: _Rig, one: EchoBackend) -> None:
-    """An unbound listener lets open connections go on for a while, and accepts no new ones."""
+    """An unbound listener lets open connections continue for a while, and accepts no new ones."""
     port = free_port()
     async with _served(rig, rig.listener(port, one.backend, drain_seconds=60)) as (_, service):
         async with rig.slow_request(one, port) as client:
             service.start_leaving()
             await rig.closed(port, soon=True)
             one.go_on.set()
-            said = await client.answer(rig.obey_within_seconds)
-            require(said == "one", LEFT, f"a request that was under way was answered by {said!r}, not drained")
+            response = await client.answer(rig.obey_within_seconds)
+            require(response == "one", LEFT, f"a request that was under way was answered by {response!r}, not drained")
         took = await service.leave()
         require(took <= rig.obey_within_seconds, LEFT, f"it went on for {took:.2f} s after its last client had gone")
 
@@ -241,11 +246,12 @@ async def _cut_drain(rig: _Rig, one: EchoBackend) -> None:
         async with rig.slow_request(one, port) as client:
             serving.set_drain(DRAIN_SECONDS)
             took = await service.leave()
-            least, most = DRAIN_SECONDS / 2, DRAIN_SECONDS + rig.obey_within_seconds
+            min_seconds = DRAIN_SECONDS / 2
+            max_seconds = DRAIN_SECONDS + rig.obey_within_seconds
             seen = f"set_drain({DRAIN_SECONDS:g}) with an open connection, and leaving took {took:.2f} s"
-            require(least <= took <= most, LEFT, seen)
-            said = await client.answer(rig.obey_within_seconds)
-            require(said == "", LEFT, f"after the drain a client heard {said!r} instead of an end")
+            require(min_seconds <= took <= max_seconds, LEFT, seen)
+            response = await client.answer(rig.obey_within_seconds)
+            require(response == "", LEFT, f"after the drain a client heard {response!r} instead of an end")
 
 
 async def _freebind(rig: _Rig) -> None:
@@ -271,7 +277,8 @@ async def _refuse_taken(rig: _Rig) -> None:
 
 async def _refuse_ended(rig: _Rig) -> None:
     """A bound listener asks its tenure before it binds."""
-    tenure, port = make_tenure(), free_port()
+    tenure = make_tenure()
+    port = free_port()
     tenure.end()
     refusal = await _refusal(rig, rig.listener(port, tenure=tenure))
     require(refusal is not None, ENTERED, "a listener was opened in a tenure that was over")
@@ -279,7 +286,8 @@ async def _refuse_ended(rig: _Rig) -> None:
 
 async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None:
     """A standby listens after each call of `listen`, and never in a tenure that is over."""
-    port, over = free_port(), make_tenure()
+    port = free_port()
+    over = make_tenure()
     over.end()
     async with proxy.stand_by(rig.listener(port, one.backend), _ignore) as standby:
         for _ in range(2):
@@ -294,8 +302,10 @@ async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None
                 took = current_time() - asked
                 require(took <= rig.obey_within_seconds, LEFT, f"closing a listener that stands by took {took:.2f} s")
                 await rig.closed(port)
-                said = await client.answer(rig.obey_within_seconds)
-                require(said == "", LEFT, f"a client of a listener that was closed heard {said!r} instead of an end")
+                response = await client.answer(rig.obey_within_seconds)
+                require(
+                    response == "", LEFT, f"a client of a listener that was closed heard {response!r} instead of an end"
+                )
         try:
             standby.listen(over)
         except ProxyError:

@@ -14,6 +14,7 @@ import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
 
 from kubevip import Group, Latest, Leading, Lease, LoadBalancer, Placement, Tenure, VirtualIP
+from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
@@ -21,7 +22,6 @@ from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.leadership.group import GroupState, GroupTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
-from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer
 from kubevip.testing import FakeAnnouncer, FakeStandbyProxy, ManualElection, Recorder
@@ -66,8 +66,8 @@ class Rig:
         self.announcer = announcer(self.record, enter_seconds=0.01, leave_seconds=0.01)
         self.context = Context(store=StatusStore(node="n1", instance="test"), observers=Observers(), rng=Random(1))
         self.groups = [f"g{number}" for number in range(groups)]
-        self.takeovers = Takeovers(self.context.queue)
-        self.campaigns = {name: Campaign(name, self.takeovers) for name in self.groups}
+        self.mover = AddressMover(self.context.queue)
+        self.campaigns = {name: Campaign(name, self.mover) for name in self.groups}
         self._slot: Slot[Announcer] = Slot()
         self._slot.put(self.announcer)
 
@@ -83,7 +83,7 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, count: int = COUNT) -> AsyncGenerator[None]:
-        async with self.takeovers.running(), create_task_group() as tg:
+        async with self.mover.running(), create_task_group() as tg:
             for number in range(count):
                 tg.start_soon(self.task(number).run)
             for group in self.groups:
@@ -280,7 +280,7 @@ async def test_many_groups_are_released_without_a_pause() -> None:
 async def test_ending_campaign_releases_as_soon_as_all_is_silent(is_silent: bool) -> None:
     rig = Rig()
     rig.announcer.is_silent = is_silent
-    async with rig.takeovers.running(), create_task_group() as tg:
+    async with rig.mover.running(), create_task_group() as tg:
         for number in range(COUNT):
             tg.start_soon(rig.task(number).run)
         async with create_task_group() as group_state:
@@ -291,7 +291,8 @@ async def test_ending_campaign_releases_as_soon_as_all_is_silent(is_silent: bool
             rig.record.clear()
             group_state.cancel_scope.cancel()
         await sleep(1)
-        verbs, withdrawals = [word.split()[0] for word in rig.record.words], ["withdraw"] * COUNT
+        verbs = [word.split()[0] for word in rig.record.words]
+        withdrawals = ["withdraw"] * COUNT
         assert verbs == (["silence", "release", *withdrawals] if is_silent else ["silence", *withdrawals, "release"])
         tg.cancel_scope.cancel()
 
@@ -315,7 +316,8 @@ async def test_late_addresses_stay_together_when_the_lease_lapses() -> None:
 async def test_one_timer_ends_all_groups_before_their_turns() -> None:
     rig = Rig(COUNT)
     async with rig.running():
-        lease, tasks = Lease(current_time() + 0.02), len(get_running_tasks())
+        lease = Lease(current_time() + 0.02)
+        tasks = len(get_running_tasks())
         for candidacy in rig.election.candidacies.values():
             candidacy.report(Leading(term=1, valid_until=lease.valid_until, lease=lease))
         assert len(get_running_tasks()) == tasks + 1
@@ -364,7 +366,8 @@ async def test_listeners_follow_a_tenure_that_ends_before_their_turn(groups, pau
 @pytest.mark.computing
 @pytest.mark.parametrize("groups", [1, 200])
 async def test_new_listener_ignores_a_short_tenure_that_is_over(groups) -> None:
-    rig, additions = ListeningRig(groups), []
+    rig = ListeningRig(groups)
+    additions = []
     rig.add_listener = lambda *arguments: additions.append(arguments)
     async with rig.running(200):
         rig.lead()
@@ -383,8 +386,9 @@ async def test_new_listener_ignores_a_short_tenure_that_is_over(groups) -> None:
 
 @pytest.mark.parametrize("announcer", [FakeAnnouncer, BatchingAnnouncer])
 async def test_observers_hear_of_a_leadership_before_its_address(announcer) -> None:
-    rig, events = Rig(10), []
-    states = {name: GroupState(name, rig.takeovers) for name in rig.groups}
+    rig = Rig(10)
+    events = []
+    states = {name: GroupState(name, rig.mover) for name in rig.groups}
     rig.campaigns = {name: group_state.campaign for name, group_state in states.items()}
     election = filled(rig.election)
     rig.stand = lambda name: GroupTask(Group(name=name, election="e"), states[name], election, [], rig.context).run()

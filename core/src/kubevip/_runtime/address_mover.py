@@ -1,12 +1,14 @@
-"""Raises and silences addresses. Every address goes this way, in a batch with all others that move at the same moment.
+"""Assigns virtual IPs to this node and silences them, in batches of all addresses that move at the same moment.
 
-In: the listeners listen, each announcer raises the batch (`kubevip.abc.SupportsBatches`), the listeners relay. Then the
-queue wakes the task of each address, which enters `announce` to hold it, and reports.
+When a tenure begins, the listeners start listening, each announcer assigns the batch (`kubevip.abc.SupportsBatches`),
+and the listeners start relaying. Then the work queue wakes each address's task, which enters `announce` to hold the
+address.
 
-Out: the announcers silence the batch, and the election may release. Then the queue wakes the task of each address,
-which closes its listeners and leaves `announce`.
+When a tenure ends, the announcers silence the batch, so that the addresses stop answering and the election may release
+the lease. Then the work queue wakes each address's task, which closes its listeners and leaves `announce`.
 
-The tasks need half a millisecond each; with a thousand, the network would else wait for the last one.
+Batches exist because each task needs half a millisecond. With a thousand addresses, clients would otherwise wait for
+the last task.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ logger = logging.getLogger("kubevip.takeover")
 class _OneByOne:
     """The adapter for announcers that have only `announce`: it leaves each address of a batch to the address's task."""
 
-    async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
+    async def raise_all(self, assignments: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         return ()
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
@@ -57,7 +59,10 @@ _ONE_BY_ONE = (_OneByOne(),)
 
 
 def as_batches(announcers: Sequence[Announcer]) -> tuple[SupportsBatches, ...]:
-    """Return the announcers of an address for batches. One adapter stands for all if one lacks them: order counts."""
+    """Return the batch interface of an address's announcers.
+
+    If any announcer lacks it, one adapter replaces all of them, because the announcers must act in order.
+    """
     batching = tuple(it for it in announcers if supports(it, SupportsBatches))
     return batching if len(batching) == len(announcers) else _ONE_BY_ONE
 
@@ -70,18 +75,18 @@ class ReadyAddress:
     announcers: tuple[SupportsBatches, ...]
     listeners: BoundListeners
     tenure: Slot[Tenure] = field(factory=Slot["Tenure"])
-    """The tenure in which its task is to hold it."""
-    raised_in: Tenure | None = None
-    """The last tenure in which all announcers raised it."""
-    raised_at: Sequence[float] = ()
-    """The time at which each announcer had raised it."""
+    """The tenure in which the address's task should hold the address."""
+    assigned_in: Tenure | None = None
+    """The last tenure in which all announcers assigned the address."""
+    assigned_at: Sequence[float] = ()
+    """The time at which each announcer had assigned it."""
 
 
-_Led = tuple[ReadyAddress, "Tenure"]
+_Assignment = tuple[ReadyAddress, "Tenure"]
 
 
-class Takeovers:
-    """Knows the ready addresses and the tenures of this node, and moves the addresses while `running`.
+class AddressMover:
+    """Tracks this node's ready addresses and tenures, and assigns and silences the addresses while `running`.
 
     :param adopting: the announcers that took over addresses in an upgrade, which may be up before they are ready here.
     """
@@ -89,23 +94,27 @@ class Takeovers:
     def __init__(self, queue: WorkQueue, adopting: Collection[SupportsBatches] = ()) -> None:
         self.expiries: Expiries | None = None
         """The timers that all groups share, while this is running."""
-        self._queue, self._adopting, self._summary = queue, adopting, Summary()
+        self._queue = queue
+        self._adopting = adopting
+        self._summary = Summary()
         self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
         self._tenures: dict[str, Tenure] = {}  # by group
-        self._to_raise: dict[ReadyAddress, Tenure] = {}
+        self._to_assign: dict[ReadyAddress, Tenure] = {}
         self._to_silence: list[Tenure] = []
         self._silencing: dict[str, dict[Tenure, Event]] = {}  # by group: ended tenures whose addresses may still answer
-        self._has_raising, self._has_silencing = Event(), Event()
-        self._is_raising, self._rests_until = False, -math.inf
+        self._assignment_queued = Event()
+        self._silencing_queued = Event()
+        self._is_assigning = False
+        self._idle_until = -math.inf
 
     @property
-    def rest_seconds(self) -> float:
-        """For how long the next holder may still be raising the addresses that were silenced here."""
-        return max(self._rests_until - current_time(), 0.0)
+    def idle_seconds_left(self) -> float:
+        """How much longer this node should stay idle, because the next holder may still be assigning addresses."""
+        return max(self._idle_until - current_time(), 0.0)
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Work while the body runs, also after a cancellation: a body that unwinds gives addresses away."""
+        """Run the background tasks until the body has ended, because a cancelled body still silences addresses."""
         scope = CancelScope(shield=True)
 
         async def work() -> None:
@@ -114,8 +123,8 @@ class Takeovers:
                     self.expiries = Expiries(tasks)
                     tasks.start_soon(self._queue.run)
                     tasks.start_soon(self._summary.run)
-                    tasks.start_soon(self._keep_silencing, tasks)
-                    await self._keep_raising(tasks)
+                    tasks.start_soon(self._run_silencing, tasks)
+                    await self._run_assignments(tasks)
 
         async with create_task_group() as tg:
             tg.start_soon(work)
@@ -126,116 +135,124 @@ class Takeovers:
 
     @contextmanager
     def ready(self, address: ReadyAddress) -> Generator[None]:
-        """Raise an address in each tenure of its group while the body runs, beginning with the current one."""
+        """Assign an address in each tenure of its group while the body runs, beginning with the current one."""
         group = address.vip.group
         self._ready[group][address] = None
-        self._ask_to_raise(group, [address])
+        self._queue_for_assignment(group, [address])
         try:
             yield
         finally:
-            self._to_raise.pop(address, None)
+            self._to_assign.pop(address, None)
             del self._ready[group][address]
             if not self._ready[group]:
                 del self._ready[group]
 
     def begin(self, tenure: Tenure) -> None:
-        """Raise the addresses of a group that this node leads from now on."""
+        """Assign the addresses of a group that this node leads from now on."""
         self._tenures[tenure.group] = tenure
-        self._sum_up_group(tenure, is_taking=True)
+        self._add_to_summary(tenure, is_taking=True)
         for address in self._ready.get(tenure.group, ()):
             address.listeners.stop_waiting()  # they may still be closing, if a lease has lapsed and is back
-        self._ask_to_raise(tenure.group, self._ready.get(tenure.group, ()))
+        self._queue_for_assignment(tenure.group, self._ready.get(tenure.group, ()))
 
     def end(self, tenure: Tenure) -> None:
         """Silence the addresses of a tenure that has ended."""
         del self._tenures[tenure.group]
-        self._sum_up_group(tenure, is_taking=False)
+        self._add_to_summary(tenure, is_taking=False)
         if tenure.group in self._ready or self._adopting:
             self._silencing.setdefault(tenure.group, {})[tenure] = Event()
             self._to_silence.append(tenure)
-            self._has_silencing.set()
+            self._silencing_queued.set()
 
     async def wait_until_silent(self, group: str) -> None:
-        """Return, also under cancellation, when no address answers any more for an ended tenure of the group."""
+        """Return, even when cancelled, when no address answers any more for an ended tenure of the group."""
         while ended := self._silencing.get(group):
             with CancelScope(shield=True):  # bounded by the grace of each announcer
                 await next(iter(ended.values())).wait()
 
-    def _sum_up_group(self, tenure: Tenure, *, is_taking: bool) -> None:
+    def _add_to_summary(self, tenure: Tenure, *, is_taking: bool) -> None:
         if len(self._ready) > sizes.FEW:
             self._summary.add_group(tenure.group, is_taking=is_taking)
 
-    # In
+    # Assigning
 
-    def _ask_to_raise(self, group: str, addresses: Collection[ReadyAddress]) -> None:
-        """Put addresses into the next batch, if their group is led and its last tenure is silent."""
+    def _queue_for_assignment(self, group: str, addresses: Collection[ReadyAddress]) -> None:
+        """Add addresses to the next batch, if this node leads their group and the previous tenure is silenced."""
         if addresses and group in self._tenures and group not in self._silencing:
-            self._to_raise |= dict.fromkeys(addresses, self._tenures[group])
-            self._has_raising.set()
-            if not self._is_raising:
-                self._is_raising = True
+            self._to_assign |= dict.fromkeys(addresses, self._tenures[group])
+            self._assignment_queued.set()
+            if not self._is_assigning:
+                self._is_assigning = True
                 self._queue.pause_deferred(math.inf)
 
-    async def _keep_raising(self, tasks: TaskGroup) -> None:
-        async def raise_slow(slow: Sequence[_Led]) -> None:
-            left_out = await self._raise(slow, len(slow))  # together, as all of them wait for probes
+    async def _run_assignments(self, tasks: TaskGroup) -> None:
+        async def assign_slow(slow: Sequence[_Assignment]) -> None:
+            left_out = await self._assign(slow, len(slow))  # together, as all of them wait for probes
             self._queue.call_now_or_soon(partial(self._start_holding, *each) for each in left_out)
 
         while True:
-            await self._has_raising.wait()
-            self._has_raising = Event()
-            led, self._to_raise = list(self._to_raise.items()), {}  # one decision is reported in one turn
-            if slow := await self._raise(led, sizes.BATCH):
-                tasks.start_soon(raise_slow, slow)
-            if not self._has_raising.is_set():
-                self._is_raising = False
+            await self._assignment_queued.wait()
+            self._assignment_queued = Event()
+            # An election reports all groups of one decision in the same event loop iteration, so they form one batch.
+            assignments = list(self._to_assign.items())
+            self._to_assign = {}
+            slow = await self._assign(assignments, sizes.BATCH)
+            if slow:
+                tasks.start_soon(assign_slow, slow)
+            if not self._assignment_queued.is_set():
+                self._is_assigning = False
                 next_part_seconds = sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0
-                self._queue.pause_deferred(max(next_part_seconds, self.rest_seconds))
+                self._queue.pause_deferred(max(next_part_seconds, self.idle_seconds_left))
 
-    async def _raise(self, led: Sequence[_Led], at_once: int) -> list[_Led]:
-        """Raise addresses, so many at once, and let their listeners relay; return the addresses that are left out."""
+    async def _assign(self, assignments: Sequence[_Assignment], batch_size: int) -> list[_Assignment]:
+        """Assign addresses in batches, and let their listeners relay; return the addresses that were not assigned."""
         began = current_time()
-        by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Led]] = defaultdict(list)
-        for address, tenure in led:
+        by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Assignment]] = defaultdict(list)
+        for address, tenure in assignments:
             by_announcers[address.announcers].append((address, tenure))
-        for announcers, some in by_announcers.items():
+        for announcers, batch in by_announcers.items():
             try:
-                await self._raise_in_stages(announcers, some, at_once)
+                await self._assign_in_stages(announcers, batch, batch_size)
             except Exception:  # a mistake in a plugin; its `announce` may still work
                 logger.exception("addresses cannot be raised in one go")
-        raised = [(address, tenure) for address, tenure in led if address.raised_in is tenure]
-        self._summary.add_addresses(len(raised), began, is_taking=True)
-        # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
-        async for address, tenure in in_turns(each for each in raised if each[0].listeners.has_any):
+        assigned = [(address, tenure) for address, tenure in assignments if address.assigned_in is tenure]
+        self._summary.add_addresses(len(assigned), began, is_taking=True)
+        with_listeners = ((address, tenure) for address, tenure in assigned if address.listeners.has_any)
+        # Relaying starts last because it takes longest. Clients can already connect, and wait in the accept queues.
+        async for address, tenure in in_turns(with_listeners):
             address.listeners.relay_for(tenure)
-        self._queue.call_later(partial(self._start_holding, *each) for each in raised)
-        return [(address, tenure) for address, tenure in led if address.raised_in is not tenure]
+        self._queue.call_later(partial(self._start_holding, *each) for each in assigned)
+        return [(address, tenure) for address, tenure in assignments if address.assigned_in is not tenure]
 
-    async def _raise_in_stages(self, announcers: Sequence[SupportsBatches], led: Sequence[_Led], at_once: int) -> None:
+    async def _assign_in_stages(
+        self, announcers: Sequence[SupportsBatches], assignments: Sequence[_Assignment], batch_size: int
+    ) -> None:
         """Let the listeners listen, then pass the addresses from one announcer to the next.
 
-        While the first addresses are with the second announcer, the next ones are with the first.
+        The stages form a pipeline: while the second announcer handles one batch, the first handles the next.
         """
         stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
 
-        async def pass_stages(some: Sequence[_Led], times: list[float], end: int) -> Sequence[_Led]:
-            for announcer, turn in stages[len(times) : end]:
-                async with turn:
-                    names = await announcer.raise_all([(address.vip, tenure) for address, tenure in some])
+        async def pass_stages(batch: Sequence[_Assignment], times: list[float], end: int) -> Sequence[_Assignment]:
+            for announcer, lock in stages[len(times) : end]:
+                async with lock:
+                    names = await announcer.raise_all([(address.vip, tenure) for address, tenure in batch])
                 times.append(current_time())
-                some = [(address, tenure) for address, tenure in some if address.vip.name in names]
-            return some
+                batch = [(address, tenure) for address, tenure in batch if address.vip.name in names]
+            return batch
 
-        async def finish(some: Sequence[_Led], times: list[float]) -> None:
-            for address, tenure in await pass_stages(some, times, len(stages)):
-                address.raised_in, address.raised_at = tenure, times
+        async def finish(batch: Sequence[_Assignment], times: list[float]) -> None:
+            for address, tenure in await pass_stages(batch, times, len(stages)):
+                address.assigned_in = tenure
+                address.assigned_at = times
 
         async with create_task_group() as tg:
-            async for start in in_turns(range(0, len(led), at_once), 1):
-                now, times = current_time(), list[float]()
+            async for start in in_turns(range(0, len(assignments), batch_size), 1):
+                now = current_time()
+                times = list[float]()
                 listening = [
                     (address, tenure)
-                    for address, tenure in led[start : start + at_once]
+                    for address, tenure in assignments[start : start + batch_size]
                     if self._is_wanted(address, tenure) and tenure.valid_until > now
                     if address.listeners.listen_at_once(tenure)
                 ]
@@ -243,34 +260,36 @@ class Takeovers:
                     tg.start_soon(finish, await pass_stages(listening, times, 1), times)
 
     def _is_wanted(self, address: ReadyAddress, tenure: Tenure) -> bool:
-        """Return whether an address is still ready, and the tenure has not ended. It may have run out all the same."""
+        """Return whether the address is still ready, and the tenure is still current. The lease may have expired."""
         return self._tenures.get(tenure.group) is tenure and address in self._ready.get(tenure.group, ())
 
     def _start_holding(self, address: ReadyAddress, tenure: Tenure) -> None:
         if self._is_wanted(address, tenure):
             address.tenure.put(tenure)
 
-    # Out
+    # Silencing
 
-    async def _keep_silencing(self, tasks: TaskGroup) -> None:
+    async def _run_silencing(self, tasks: TaskGroup) -> None:
         while True:
-            await self._has_silencing.wait()
-            self._has_silencing = Event()
-            tenures, self._to_silence = self._to_silence, []
+            await self._silencing_queued.wait()
+            self._silencing_queued = Event()
+            tenures = self._to_silence
+            self._to_silence = []
             failed = await self._silence(tenures)
             slow: list[tuple[Tenure, Sequence[ReadyAddress]]] = []
             for tenure in tenures:
                 addresses = tuple(self._ready.get(tenure.group, ()))
                 self._queue.call_later(partial(self._stop_holding, it, tenure, tasks) for it in addresses)
-                if failed and (loud := [it for it in addresses if failed & {*it.announcers, *self._adopting}]):
-                    slow.append((tenure, loud))
+                if failed and (unsilenced := [it for it in addresses if failed & {*it.announcers, *self._adopting}]):
+                    slow.append((tenure, unsilenced))
                 else:
                     self._note_silent(tenure)
             self._queue.call_now_or_soon(partial(tasks.start_soon, self._withdraw, *each) for each in slow)
 
     async def _silence(self, tenures: Sequence[Tenure]) -> set[SupportsBatches]:
-        """Silence the addresses of these tenures; return the announcers that cannot promise it."""
-        began, failed = current_time(), set[SupportsBatches]()
+        """Silence the addresses of these tenures; return the announcers that could not guarantee silence."""
+        began = current_time()
+        failed = set[SupportsBatches]()
         addresses = [address for tenure in tenures for address in self._ready.get(tenure.group, ())]
         announcers = dict.fromkeys(it for address in addresses for it in address.announcers)
         for announcer in dict.fromkeys((*reversed(announcers), *self._adopting)):
@@ -284,9 +303,9 @@ class Takeovers:
             self._summary.add_addresses(len(addresses), began, is_taking=False)
         if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # a few lost ones go at once
             needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
-            self._rests_until = max(self._rests_until, began + sizes.REST_SECONDS + needed)
-        if not self._is_raising:
-            self._queue.pause_deferred(self.rest_seconds)
+            self._idle_until = max(self._idle_until, began + sizes.REST_SECONDS + needed)
+        if not self._is_assigning:
+            self._queue.pause_deferred(self.idle_seconds_left)
         return failed
 
     async def _withdraw(self, tenure: Tenure, addresses: Iterable[ReadyAddress]) -> None:
@@ -295,17 +314,17 @@ class Takeovers:
             address.tenure.put(None)
         for address in addresses:
             await address.tenure.unwound()
-            await address.listeners.close()  # the task may have had no turn in this tenure
-        self._rests_until = max(self._rests_until, current_time() + sizes.REST_SECONDS)
+            await address.listeners.close()  # the task may not have run during this tenure
+        self._idle_until = max(self._idle_until, current_time() + sizes.REST_SECONDS)
         self._note_silent(tenure)
 
     def _note_silent(self, tenure: Tenure) -> None:
-        tenure._move(-math.inf)  # others may lead from now on: no announcer here may defend the addresses
+        tenure._move(-math.inf)  # other nodes may lead now, so announcers must not defend the addresses
         ended = self._silencing[tenure.group]
         ended.pop(tenure).set()
         if not ended:
             del self._silencing[tenure.group]
-            self._ask_to_raise(tenure.group, self._ready.get(tenure.group, ()))
+            self._queue_for_assignment(tenure.group, self._ready.get(tenure.group, ()))
 
     def _stop_holding(self, address: ReadyAddress, ended: Tenure, tasks: TaskGroup) -> None:
         if address.tenure.content.value is ended:
