@@ -12,7 +12,7 @@ from typing import Any
 from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.promise.readiness import TRIAL_SECONDS
+from kubevip_election_raft._consensus.promise.readiness import PROBE_INTERVAL_SECONDS
 from kubevip_election_raft._consensus.values.entries import Process, SetMembers
 from kubevip_election_raft._consensus.values.epoch import without_state
 from kubevip_election_raft._consensus.values.messages import (
@@ -33,7 +33,7 @@ from .weather import Machine, RecklessNode, Weather, draw_weather
 ROUNDING_SECONDS = 1e-8
 
 #: The most events in one moment: messages and ticks take time, and each causes only a few events at once.
-MOST_AT_ONCE = 1000
+MAX_AT_ONCE = 1000
 
 #: How long after the last fault each group must have a holder: a few rounds with random timeouts.
 LIVENESS_SECONDS = 4.0
@@ -61,10 +61,13 @@ class Cluster:
         :param prepare: called with each node as it starts, to break something in it.
         :param syncs: whether a member waits for its disk before it sends; without, a crash loses its last writes.
         """
-        self.seed, self.rng, self.now = seed, Random(seed), 0.0
+        self.seed = seed
+        self.rng = Random(seed)
+        self.now = 0.0
         self.weather = weather or draw_weather(self.rng)
         self.trace: list[str] | None = [] if trace else None
-        self._prepare, self._syncs = prepare, syncs
+        self._prepare = prepare
+        self._syncs = syncs
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._blocked: set[tuple[str, str]] = set()
@@ -100,7 +103,7 @@ class Cluster:
             before = self.now
             self.now, _, action = heapq.heappop(self._events)
             at_once = at_once + 1 if self.now == before else 0
-            if at_once > MOST_AT_ONCE:
+            if at_once > MAX_AT_ONCE:
                 self.fail("somebody is busy without end")
             action()
         self.now = until
@@ -117,7 +120,8 @@ class Cluster:
         if not machine.disk_id:  # saved before anything else
             born = evolve(machine.disk.hard_state, disk_id=self.rng.getrandbits(40) + 1)
             machine.disk = evolve(machine.disk, hard_state=born)
-        machine.node = (RecklessNode if self.weather.is_reckless else Node)(
+        node_class = RecklessNode if self.weather.is_reckless else Node
+        machine.node = node_class(
             process=Process(name=machine.name, incarnation=machine.incarnation, disk_id=machine.disk_id),
             timing=machine.timing,
             saved=machine.disk,
@@ -149,7 +153,7 @@ class Cluster:
         if machine.frozen_until <= self.now and machine.node.is_cluster_lost(now):
             self._put_state_aside(machine)
             return
-        pause = TRIAL_SECONDS if machine.node.leases.readiness.is_ready(now) else RETRY_SECONDS
+        pause = PROBE_INTERVAL_SECONDS if machine.node.leases.readiness.is_ready(now) else RETRY_SECONDS
         self.at(self.now + pause, partial(self._watch_quorum, machine, run))
 
     def _put_state_aside(self, machine: Machine) -> None:
@@ -170,7 +174,9 @@ class Cluster:
         if machine.node is None:
             return
         self._note(machine, "crashes")
-        machine.node, machine.tick_at, machine.frozen_until = None, math.inf, 0.0
+        machine.node = None
+        machine.tick_at = math.inf
+        machine.frozen_until = 0.0
         for other in self.machines.values():  # its kernel ends its connections
             if other is not machine and (machine.name, other.name) not in self._blocked and self.rng.random() < 0.8:
                 self.at(self.now + self._delay(), partial(self.do, other, lost_connection(machine.name)))
@@ -292,7 +298,8 @@ class Cluster:
         """
         if machine.run != run or machine.node is None:
             return
-        other, pause = self.machines[name], self.rng.uniform(0.03, 0.12)
+        other = self.machines[name]
+        pause = self.rng.uniform(0.03, 0.12)
         is_welcome = other.node is not None and machine.name in other.node.roster.peers
         is_welcome = is_welcome and not _refuse_disk(machine, other)
         if not is_welcome or connected != other.run:
@@ -311,7 +318,8 @@ class Cluster:
     def _introduce(self, machine: Machine, other: Machine) -> None:
         """Let one machine hear how another one introduces itself now, a little later."""
         assert machine.node is not None
-        process, run = machine.node.process, other.run
+        process = machine.node.process
+        run = other.run
         introduction = machine.node.roster.introduce_to(other.name)
 
         def meet() -> None:
@@ -377,7 +385,8 @@ class Cluster:
             if holding.until > machine.local(self.now):
                 self._check_only_holder(machine, group, holding.until)
         is_shared = all(holding.lease.is_shared for holding in state.holdings.values())
-        machine.checked_gains, machine.shared_until = self._gains if is_shared else -1, state.until
+        machine.checked_gains = self._gains if is_shared else -1
+        machine.shared_until = state.until
 
     def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
         if not self.holds(machine, group):

@@ -20,7 +20,7 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.epoch import members_of, without_state
 from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._group_file.link import POLL_SECONDS, describe_member
-from kubevip_election_raft._membership.search import FOUNDING_SECONDS
+from kubevip_election_raft._membership.search import BOOTSTRAP_SECONDS
 from kubevip_source_k8s._group.agent import URGENT_SECONDS
 from kubevip_source_k8s._objects.quorum.epoch import EpochRecord, EpochRules, MemberReport, Nodes, with_stopped
 from kubevip_source_k8s._objects.quorum.group import Founding
@@ -148,12 +148,12 @@ class InKubernetes(World):
             pod.report = MemberReport(index=said.pop("voters_index"), voters=frozenset(said.pop("voters")), **said)
 
     def _open_member(self, machine, pod):
-        """Do the work of `begin` and `search_group`."""
+        """Do the work of `begin` and `search_cluster`."""
         pod.searching_since = pod.searching_since or self.now
         epoch = machine.disk.hard_state.epoch
         pod.seeds = tuple(member.name for member in members_of(machine.disk)) or self._ask_for_voters(machine)
         waited_seconds = self.now - pod.searching_since
-        is_due = waited_seconds >= max(FOUNDING_SECONDS, pod.file.promise_seconds)
+        is_due = waited_seconds >= max(BOOTSTRAP_SECONDS, pod.file.promise_seconds)
         if not pod.seeds and pod.file.first and is_due:
             pod.seeds = (machine.name,)
         if pod.seeds:
@@ -169,7 +169,7 @@ class InKubernetes(World):
         return ()
 
     def _options_of(self, machine):
-        return {"members": self.pods[machine.name].seeds, "own": MemberRecord(name=machine.name), "most_voters": 5}
+        return {"members": self.pods[machine.name].seeds, "own": MemberRecord(name=machine.name), "max_voters": 5}
 
     def _deliver(self, sender, to, message):
         if self._epoch_of_disk[sender.disk_id] == self.machines[to].disk.hard_state.epoch:

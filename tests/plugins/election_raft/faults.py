@@ -87,7 +87,7 @@ class World(Cluster):
         """Reinstall most machines of a listed cluster with certificates. The others are sometimes off meanwhile."""
         voters = liveness.list_voters()
         is_listed = len(voters) == len(self.machines) and not any(
-            it.is_lost or it.node.roster.most_voters for it in voters
+            it.is_lost or it.node.roster.max_voters for it in voters
         )
         if not self.has_certificates or not is_listed or self.rng.random() < 0.5:
             return
@@ -129,7 +129,7 @@ class World(Cluster):
         self._replace(machine)
         if machine.node is None or machine.node.state.leader is None:
             return False
-        return (machine.is_known_by_disk or machine.node.roster.is_guest) and liveness.can_vote(machine)
+        return (machine.is_known_by_disk or machine.node.roster.is_non_voter) and liveness.can_vote(machine)
 
     # Faults
 
@@ -267,7 +267,8 @@ class World(Cluster):
                     self._send(process, name, Goodbye())
 
     def _move(self, machine: Machine) -> None:
-        to, group = self.rng.choice(list(self.machines)), self.rng.choice(self.groups)
+        to = self.rng.choice(list(self.machines))
+        group = self.rng.choice(self.groups)
 
         def move(node: Node, now: float) -> Ready:
             refusal = node.move(group, to, now)

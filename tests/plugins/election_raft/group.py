@@ -70,11 +70,15 @@ class Group:
         rng: Callable[[str], Random] = lambda name: NoChance(),
         fitness: int = 100,
         groups: tuple[str, ...] = ("g",),
-        most_voters: int = 0,
+        max_voters: int = 0,
     ) -> None:
-        self.now, self._timing, self._told, self._rng = 0.0, timing, told, rng
+        self.now = 0.0
+        self._timing = timing
+        self._told = told
+        self._rng = rng
         self.names = tuple(f"n{number + 1}" for number in range(size))
-        self.groups, self._most_voters = groups, most_voters
+        self.groups = groups
+        self._max_voters = max_voters
         self.in_flight: list[InFlight] = []
         self.blocked: set[tuple[str, str]] = set()
         self.persisted: list[tuple[str, Ready]] = []
@@ -94,7 +98,7 @@ class Group:
             rng=self._rng(name),
             now=self.now,
             stands_first=stands_first,
-            most_voters=self._most_voters,
+            max_voters=self._max_voters,
             own=None if name in self.names else MemberRecord(name=name),
             asks=name not in self.names,
         )
@@ -112,9 +116,9 @@ class Group:
             for voter in self[leader].members:
                 self.meet(name, voter)
         self.stabilize()
-        if not self._most_voters:
+        if not self._max_voters:
             guests = [MemberRecord(name=name) for name in names]
-            self.do(leader, lambda node, now: _add_guests(node, guests, now))
+            self.do(leader, lambda node, now: _add_non_voters(node, guests, now))
         self.advance(0.1)
 
     def __getitem__(self, name: str) -> Node:
@@ -142,7 +146,8 @@ class Group:
     def offer(self, name: str, fitness: int | None = 100, **options: bool | int) -> Ready:
         """Let a member stand for all groups; None: for none."""
         offers = () if fitness is None else tuple(Offer(group=group, fitness=fitness) for group in self.groups)
-        leaving, request = bool(options.get("is_leaving", False)), int(options.get("request", 0))
+        leaving = bool(options.get("is_leaving", False))
+        request = int(options.get("request", 0))
         return self.do(name, lambda node, now: node.offer(offers, now, is_leaving=leaving, request=request))
 
     def do(self, name: str, action: Callable[[Node, float], Ready]) -> Ready:
@@ -175,7 +180,8 @@ class Group:
             self.in_flight.append(InFlight(sender=process, to=outgoing.to, message=outgoing.message))
 
     def _tell_state(self, name: str, member: Member) -> None:
-        state, before = member.node.state, member.state
+        state = member.node.state
+        before = member.state
         member.state = state
         if before is None:
             return
@@ -183,7 +189,7 @@ class Group:
             self._told(name, f"is {state.role.value} term={state.term} leader={state.leader}")
         for group, holding in state.holdings.items():
             if group not in before.holdings or before.holdings[group].tenure != holding.tenure:
-                self._told(name, f"holds {group} until {holding.until * 1000:.0f} ms ({holding.takeover.why})")
+                self._told(name, f"holds {group} until {holding.until * 1000:.0f} ms ({holding.failover.why})")
         for group in before.holdings:
             if group not in state.holdings:
                 self._told(name, f"holds {group} no more")
@@ -209,7 +215,8 @@ class Group:
         """Let two nodes introduce themselves to each other, as they are now."""
         introductions = {name: self[name].roster.introduce_to() for name in (one, other)}
         for name, peer in ((one, other), (other, one)):
-            process, introduction = self[peer].process, introductions[peer]
+            process = self[peer].process
+            introduction = introductions[peer]
             self.do(name, partial(_meet, process, introduction))
 
     def stabilize(self) -> None:
@@ -267,8 +274,8 @@ def _meet(process: Process, introduction: Introduction, node: Node, now: float) 
     return node.meet(process, introduction, now)
 
 
-def _add_guests(node: Node, guests: list[MemberRecord], now: float) -> Ready:
-    assert node.member_changes.add_guests(guests, now) == ""
+def _add_non_voters(node: Node, guests: list[MemberRecord], now: float) -> Ready:
+    assert node.member_changes.add_non_voters(guests, now) == ""
     return node.tick(now)
 
 

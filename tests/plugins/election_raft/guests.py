@@ -34,7 +34,8 @@ IMPATIENT = Delays(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, re
 MORE_SECONDS = 4.0
 
 #: After the last fault it is played for so long at least, and then looked so often whether all is well.
-LEAST_SECONDS, STEP_SECONDS = 1.0, 0.25
+LEAST_SECONDS = 1.0
+STEP_SECONDS = 0.25
 
 
 @frozen(kw_only=True)
@@ -42,15 +43,15 @@ class GuestWeather(Weather):
     """How bad a schedule is, and who is a member when it begins."""
 
     founders: int = 1
-    most_voters: int = 3  # 0: people say who votes
+    max_voters: int = 3  # 0: people say who votes
     are_founders_idle: bool = False  # they stand for nothing, as the control plane of many clusters does
 
 
 def draw_guests(rng: Random) -> GuestWeather:
     """Draw how bad a schedule is to be."""
-    founders, most_voters = rng.choice(((1, 3), (1, 5), (3, 3), (3, 5), (3, 0)))
+    founders, max_voters = rng.choice(((1, 3), (1, 5), (3, 3), (3, 5), (3, 0)))
     harms = tuple(harm for harm in HARMS if harm != "reshape")
-    by_people = ("delete", "delete") if most_voters else ("appoint", "appoint", "appoint", "appoint")
+    by_people = ("delete", "delete") if max_voters else ("appoint", "appoint", "appoint", "appoint")
     options: dict[str, Any] = asdict(draw_weather(rng), recurse=False)
     options |= {
         "members": rng.choice((3, 4, 5, 7)),
@@ -59,8 +60,8 @@ def draw_guests(rng: Random) -> GuestWeather:
         "bystanders": 0,
         "mixed_timing": False,
     }
-    are_founders_idle = most_voters > 0 and options["members"] > founders and rng.random() < 0.5
-    return GuestWeather(**options, founders=founders, most_voters=most_voters, are_founders_idle=are_founders_idle)
+    are_founders_idle = max_voters > 0 and options["members"] > founders and rng.random() < 0.5
+    return GuestWeather(**options, founders=founders, max_voters=max_voters, are_founders_idle=are_founders_idle)
 
 
 class WithGuests(World):
@@ -87,13 +88,13 @@ class WithGuests(World):
         self._founders = {*list(self.machines)[: self.weather.founders]}
         for name in self._founders:
             self.machines[name].is_bystander = self.weather.are_founders_idle
-        self.has_certificates |= self.weather.most_voters > 0  # only a certificate admits a machine by itself
+        self.has_certificates |= self.weather.max_voters > 0  # only a certificate admits a machine by itself
         self.held_by_guests = 0  # how often one held a group
 
     def play_faults(self) -> None:
         """Play the faults, and check that every group is held and every machine is a member afterwards."""
         for machine in self.machines.values():
-            if not self.weather.most_voters and machine.name not in self._founders:
+            if not self.weather.max_voters and machine.name not in self._founders:
                 self.at(self.rng.uniform(0.5, 1.5), partial(self._appoint, machine))
         self._play_all(self.weather.seconds + LIVENESS_SECONDS + MORE_SECONDS)
         if not self.weather.is_reckless and (wrong := self._find_wrong_members()):
@@ -109,11 +110,11 @@ class WithGuests(World):
 
     def _find_wrong_members(self) -> str:
         """Say who does not know the right members: everybody is there, so as many vote as may; "" if all do."""
-        size = min(len(self.machines), self.weather.most_voters)
-        for machine in self.machines.values() if self.weather.most_voters else ():
+        size = min(len(self.machines), self.weather.max_voters)
+        for machine in self.machines.values() if self.weather.max_voters else ():
             if machine.node is None or len(machine.node.members) != size - (size + 1) % 2:
                 return f"{machine.name} knows {machine.node and machine.node.members} as those that vote"
-            if len(machine.node.members) + len(machine.node.guests) != len(self.machines):
+            if len(machine.node.members) + len(machine.node.non_voters) != len(self.machines):
                 return f"{machine.name} does not know all members"
         return ""
 
@@ -123,12 +124,12 @@ class WithGuests(World):
         return {
             "members": tuple(sorted(members)),
             "own": MemberRecord(name=machine.name),
-            "most_voters": self.weather.most_voters,
+            "max_voters": self.weather.max_voters,
         }
 
     def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
         assert machine.node is not None
-        self.held_by_guests += machine.node.roster.is_guest and not self.holds(machine, group)
+        self.held_by_guests += machine.node.roster.is_non_voter and not self.holds(machine, group)
         super()._check_only_holder(machine, group, until)
 
     # Faults
@@ -177,18 +178,18 @@ class WithGuests(World):
 
 
 def _remove(name: str, node: Node, now: float) -> Ready:
-    if name in node.members or name in node.guests:
+    if name in node.members or name in node.non_voters:
         node.change_members(MemberRecord(name=name), is_removal=True, now=now)
     return node.tick(now)
 
 
 def _appoint(name: str, node: Node, now: float) -> Ready:
-    if name in node.guests:
+    if name in node.non_voters:
         node.change_members(MemberRecord(name=name), is_removal=False, now=now)
     elif name in node.members:
         node.change_members(MemberRecord(name=name), is_removal=True, stays=True, now=now)
     elif node.member_changes is not None:
-        node.member_changes.add_guests([MemberRecord(name=name)], now)
+        node.member_changes.add_non_voters([MemberRecord(name=name)], now)
     return node.tick(now)
 
 

@@ -22,7 +22,8 @@ class Invariants:
     """Remembers the leaders, entries and answers of one epoch of a world, and checks each step against them."""
 
     def __init__(self, world) -> None:
-        self._world, self._fail = world, world.fail
+        self._world = world
+        self._fail = world.fail
         self.leaders: dict[int, Process] = {}
         self._entries: dict[tuple[int, int], tuple[Command, int | None]] = {}  # by term and index, with the term before
         self.committed: dict[int, tuple[int, Command, int]] = {}  # by index, with the term in which that was
@@ -77,7 +78,8 @@ class Invariants:
         answered = sorted((answered_at.get(name, -math.inf) for name in machine.node.roster.other_voters), reverse=True)
         needed = machine.node.roster.quorum - 1
         newest = self._world.now if not needed else answered[needed - 1] if len(answered) >= needed else -math.inf
-        run, members = (machine.name, machine.run), machine.node.members
+        run = (machine.name, machine.run)
+        members = machine.node.members
         if self._led_since.get(run, ((), 0.0))[0] != members:
             self._led_since[run] = members, self._world.now
         since = max(newest, self._led_since[run][1])
@@ -100,7 +102,9 @@ class Invariants:
         if machine.disk_id in self._world.obsolete_disks:
             return
         node = machine.node
-        state, process, log = node.state, node.process, node.raft.log
+        state = node.state
+        process = node.process
+        log = node.raft.log
         for entry in log.between(max(log.commit - 40, 0), log.commit):
             agreed = self.committed.setdefault(entry.index, (entry.term, entry.command, state.term))
             if agreed[:2] != (entry.term, entry.command):

@@ -12,7 +12,7 @@ from .cluster import Cluster
 from .weather import Machine
 
 #: How long each check may take. The only member of a cluster has promises of 6 s, which a change has to wait for.
-PATIENCE_SECONDS = 15.0
+TIMEOUT_SECONDS = 15.0
 
 STEP_SECONDS = 0.05
 
@@ -41,7 +41,7 @@ class Liveness:
     def wait_for(self, is_so: Callable[[], bool], complaint: str) -> None:
         """Play until a condition holds; fail with `complaint` if it does not in time."""
         world = self._world
-        deadline = world.now + PATIENCE_SECONDS
+        deadline = world.now + TIMEOUT_SECONDS
         while not is_so():
             if world.now > deadline:
                 world.fail(f"{complaint} although the network is good")
@@ -66,7 +66,7 @@ class Liveness:
         """Move a group to a machine; return whether the machine holds it, or is not meant to hold."""
         if (leader := self._leader) is None:
             return False
-        is_member = machine.name in leader.node.members or machine.name in leader.node.guests
+        is_member = machine.name in leader.node.members or machine.name in leader.node.non_voters
         group = self._world.groups[0]
         if machine.is_lost or machine.is_bystander or not is_member or self._world.holds(machine, group):
             return True
@@ -81,7 +81,7 @@ class Liveness:
         holder = next((it for it in world.machines.values() if world.holds(it, world.groups[0])), None)
         left = [it for it in world.machines.values() if it is not holder and not it.is_lost]
         has_quorum = sum(it.name in node.members for it in left) >= node.roster.quorum
-        has_spare = any(not it.is_bystander and it.name in (*node.members, *node.guests) for it in left)
+        has_spare = any(not it.is_bystander and it.name in (*node.members, *node.non_voters) for it in left)
         if holder is None or not has_quorum or not has_spare:
             return
         world.crash(holder)

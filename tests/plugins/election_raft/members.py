@@ -26,7 +26,7 @@ from kubevip_election_raft._consensus.values.messages import (
     MoveRequest,
 )
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._leader_requests import Answer
+from kubevip_election_raft._leader_requests import LeaderResponse
 from kubevip_election_raft.plugin import RAFT
 
 #: Longer than the defaults, for the disk: a vote waits for it, also on a clock without stalls.
@@ -65,9 +65,11 @@ class Stand:
     grace_seconds = 2.0
 
     def __init__(self, group: str = "api", *, fitness: int = 100) -> None:
-        self.group, self.fitness = group, Latest(fitness)
+        self.group = group
+        self.fitness = Latest(fitness)
         self.reports: list[Leadership] = []
-        self.scope, self.ended = CancelScope(), Event()
+        self.scope = CancelScope()
+        self.ended = Event()
         self.withdrawals = 0
         self.placement = Placement()
 
@@ -107,7 +109,8 @@ class Rig:
     """Members that stand for one group each."""
 
     def __init__(self, folder: Path, size: int = 3, **options: Any) -> None:
-        self.folder, self.config = folder, config(size, **options)
+        self.folder = folder
+        self.config = config(size, **options)
         self.elections: dict[str, RaftElection] = {}
         self.stands: dict[str, Stand] = {}
         self.wills: dict[str, bytes] = {}
@@ -117,7 +120,8 @@ class Rig:
     async def running(self) -> AsyncGenerator[None]:
         async with AsyncExitStack() as stack:
             for member in self.config.members:
-                rng, will = Random(member.name + self.chance), partial(self._keep_will, member.name)
+                rng = Random(member.name + self.chance)
+                will = partial(self._keep_will, member.name)
                 own = host(self.folder, member.name, will=will, rng=rng)
                 election = await stack.enter_async_context(RAFT.open(self.config, own))
                 assert isinstance(election, RaftElection)
@@ -155,11 +159,12 @@ def membership_of(election: RaftElection) -> Membership:
     return election._driver.node.roster.membership
 
 
-def ask_one_that_dies(election: RaftElection, answer: Answer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Answer the first request as a leader that dies before its decision is stored."""
-    ask, answers = election._leader_requests._ask, [answer]
+def ask_one_that_dies(election: RaftElection, answer: LeaderResponse, monkeypatch: pytest.MonkeyPatch) -> None:
+    """LeaderResponse the first request as a leader that dies before its decision is stored."""
+    ask = election._leader_requests._ask
+    answers = [answer]
 
-    async def first_that_one(leader: str, request: MoveRequest | MembersRequest) -> Answer | None:
+    async def first_that_one(leader: str, request: MoveRequest | MembersRequest) -> LeaderResponse | None:
         return answers.pop() if answers else await ask(leader, request)
 
     monkeypatch.setattr(election._leader_requests, "_ask", first_that_one)

@@ -34,10 +34,14 @@ from .simulator import World, main
 from .weather import Machine, Weather, draw_weather
 
 #: The times of the events after the last of the ordinary faults.
-LOSS_SECONDS, RECOVERY_SECONDS, RETURN_SECONDS, LAST_RETURN_SECONDS = 1.5, 2.0, 2.5, 3.5
+LOSS_SECONDS = 1.5
+RECOVERY_SECONDS = 2.0
+RETURN_SECONDS = 2.5
+LAST_RETURN_SECONDS = 3.5
 
 #: When a disk is lost, and for how long leaders resign then.
-WIPE_SECONDS, RESIGNING_SECONDS = 8.0, 1.0
+WIPE_SECONDS = 8.0
+RESIGNING_SECONDS = 1.0
 
 
 def draw_recovery(rng: Random) -> Weather:
@@ -142,7 +146,8 @@ class Recovery(World):
 
     def _hears(self, machine: Machine, sender: Process, epoch: int) -> bool:
         """Return whether a machine accepts a message of `epoch`; a member of an earlier epoch begins anew."""
-        own, other = self._epoch_of(machine), self.machines[sender.name]
+        own = self._epoch_of(machine)
+        other = self.machines[sender.name]
         if epoch > own:
             self._supersede(machine, epoch)
         elif epoch < own and other.node is not None and other.node.process == sender:
@@ -165,7 +170,8 @@ class Recovery(World):
             super()._introduce(machine, other)
 
     def _deliver(self, sender: Process, to: str, message: Message) -> None:
-        machine, epoch = self.machines[to], self._epochs[sender]
+        machine = self.machines[to]
+        epoch = self._epochs[sender]
         if machine.node is None or (sender.name, to) in self._blocked or not self._hears(machine, sender, epoch):
             return
         self._open(machine)

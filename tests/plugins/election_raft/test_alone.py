@@ -61,7 +61,7 @@ class Growing(WithGuests):
 
     def __init__(self, seed, *, trace=False):
         harms = ("crash_quickly", "crash_quickly", "die", "pause", "cut_off", "mend", "move", "move", "change_fitness")
-        weather = evolve(draw_guests(Random(seed)), founders=1, most_voters=3, members=3, are_founders_idle=False)
+        weather = evolve(draw_guests(Random(seed)), founders=1, max_voters=3, members=3, are_founders_idle=False)
         super().__init__(seed, weather=evolve(weather, harms=harms, seconds=4.0, latest_start=0.0), trace=trace)
         self.join_at = {name: self.rng.uniform(0.8, 2.5) for name in self.machines if name != "n1"}
         for name, moment in self.join_at.items():

@@ -14,7 +14,7 @@ def test_every_reason_of_the_simulator_has_a_kind():
 
     class Watched(World):
         def _check_holders(self, machine, state):
-            kinds.update({it.takeover.why: _cause_of(it.takeover, 0.0).kind for it in state.holdings.values()})
+            kinds.update({it.failover.why: _cause_of(it.failover, 0.0).kind for it in state.holdings.values()})
             super()._check_holders(machine, state)
 
     for seed in range(8):

@@ -46,7 +46,8 @@ def meet(asking: Channel, serving: Channel) -> tuple[str, str]:
         except ChannelError as error:
             complaints[channel] = str(error)
 
-    registered, data = set[Channel](), dict[Channel, bytes]({asking: b"", serving: b""})
+    registered = set[Channel]()
+    data = dict[Channel, bytes]({asking: b"", serving: b""})
     for _ in range(8):
         for channel, other in ((asking, serving), (serving, asking)):
             if channel in complaints:
@@ -65,7 +66,8 @@ def meet(asking: Channel, serving: Channel) -> tuple[str, str]:
 
 
 def standing_pair(keys: Path) -> tuple[TlsChannel, TlsChannel]:
-    asking, serving = client(keys / "n1"), server(keys / "n2")
+    asking = client(keys / "n1")
+    serving = server(keys / "n2")
     assert meet(asking, serving) == ("", "")
     return asking, serving
 
@@ -83,7 +85,8 @@ def test_members_learn_each_others_names_from_certificates(keys: Path) -> None:
 )
 def test_channel_decrypts_records_however_they_are_cut(keys: Path, said: list[bytes], size: int) -> None:
     asking, serving = standing_pair(keys)
-    sealed, opened = b"".join(map(asking.seal, said)), b""
+    sealed = b"".join(map(asking.seal, said))
+    opened = b""
     for start in range(0, len(sealed), size):
         opened += serving.open(sealed[start : start + size])
     assert opened == b"".join(said)
@@ -97,7 +100,8 @@ def test_channel_hides_what_it_sends(keys: Path) -> None:
 def test_channel_ends_when_a_record_was_tampered_with(keys: Path) -> None:
     """Scenario 147."""
     asking, serving = standing_pair(keys)
-    first, second = asking.seal(b"one"), asking.seal(b"two")
+    first = asking.seal(b"one")
+    second = asking.seal(b"two")
     with pytest.raises(ChannelError):
         serving.open(second + first)
     asking, serving = standing_pair(keys)
@@ -136,7 +140,8 @@ def test_member_refuses_a_peer_without_a_certificate(keys: Path) -> None:
 
 def test_older_versions_of_tls_are_refused(keys: Path) -> None:
     context = _context(keys / "n1", is_server=False)
-    context.minimum_version, context.maximum_version = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_2
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
     assert meet(TlsChannel(context, is_server=False), server(keys / "n2")) == ("no TLS 1.3", "no TLS 1.3")
 
 
@@ -203,7 +208,8 @@ def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data
 )
 def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, value: int, flight: int) -> None:
     """After any change of a client's bytes the server knows the client's name, or ends with a ChannelError."""
-    asking, serving = client(keys / "n1"), server(keys / "n2")
+    asking = client(keys / "n1")
+    serving = server(keys / "n2")
     data = b""
     try:
         for turn in range(3):
@@ -227,7 +233,8 @@ def test_endless_handshake_is_ended(keys: Path) -> None:
     hello.shake(b"")
     record = hello.outgoing()
     body = record[5:]
-    taken, complaint = 0, ""
+    taken = 0
+    complaint = ""
     try:
         for byte in body[:-1] * 400:  # one byte a record, and the message never ends
             taken += 6
@@ -256,7 +263,8 @@ def test_end_of_the_other_side_is_an_error_and_not_silence(keys: Path) -> None:
 
 def test_handshake_fits_into_a_sockets_buffer(keys: Path) -> None:
     """The alert of a refusal is sent without waiting."""
-    asking, serving = client(keys / "n1"), server(keys / "n2")
+    asking = client(keys / "n1")
+    serving = server(keys / "n2")
     asking.shake(b"")
     serving.shake(asking.outgoing())
     with socket.socket() as fresh:

@@ -49,7 +49,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kubevip_election_raft._consensus.values.sizes import MOST_GROUPS
+from kubevip_election_raft._consensus.values.sizes import MAX_GROUPS
 from kubevip_election_raft._wire.codec import (
     LARGEST_FRAME_BYTES,
     LARGEST_GREETING_BYTES,
@@ -187,7 +187,9 @@ def test_decoder_restores_what_was_encoded(frame: Frame) -> None:
 @pytest.mark.computing
 @given(st.lists(frames, min_size=1, max_size=4), st.integers(1, 50))
 def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int) -> None:
-    data, decoder, received = b"".join(map(encode, sent)), Decoder(), list[Frame]()
+    data = b"".join(map(encode, sent))
+    decoder = Decoder()
+    received = list[Frame]()
     for start in range(0, len(data), size):
         received += decoder.feed(data[start : start + size])
     assert received == sent
@@ -195,7 +197,8 @@ def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int
 
 def written(messages: Sequence[Any], version: int = 2) -> bytes:
     """Write messages into one connection, each kind in changes from its second message on."""
-    envelope, last = {2: SecondEnvelope, 3: Envelope}[version](cluster="rack-7", sender=SENDER), dict[type, Any]()
+    envelope = {2: SecondEnvelope, 3: Envelope}[version](cluster="rack-7", sender=SENDER)
+    last = dict[type, Any]()
     data = b""
     for message in messages:
         before = last.get(type(message))
@@ -304,8 +307,9 @@ def test_decoder_refuses_a_frame_by_its_length_alone() -> None:
 
 def test_frame_has_room_for_the_most_groups() -> None:
     """With names as long as those of Services: a namespace and a name of 63 characters each."""
-    groups = [f"{number:063}/{number:063}" for number in range(MOST_GROUPS)]
-    process, grant = Process(name="n" * 63, incarnation=2**40, disk_id=2**48), Grant(term=2**20, index=2**30)
+    groups = [f"{number:063}/{number:063}" for number in range(MAX_GROUPS)]
+    process = Process(name="n" * 63, incarnation=2**40, disk_id=2**48)
+    grant = Grant(term=2**20, index=2**30)
     placement = Placement(process=process, grant=grant, why=f"{process.name} cannot hold all of it")
     state = GroupState(placements=dict.fromkeys(groups, placement))
     offers = tuple(Offer(group=group, prefer=(process.name,), spent=grant) for group in groups)

@@ -25,7 +25,8 @@ def led_by(leader: str | None) -> SoftState:
 
 
 async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
-    state, seen = Latest(led_by(None)), list[bool]()
+    state = Latest(led_by(None))
+    seen = list[bool]()
     async with create_task_group() as tg:
         tg.start_soon(follow_contact, state, lambda: 0.18, seen.append)
         await sleep(10)
@@ -47,7 +48,8 @@ async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
 
 
 async def test_long_promises_are_waited_for_longer() -> None:
-    state, seen = Latest(led_by("n1")), list[bool]()
+    state = Latest(led_by("n1"))
+    seen = list[bool]()
     async with create_task_group() as tg:
         tg.start_soon(follow_contact, state, lambda: 1.2, seen.append)
         await sleep(1)

@@ -49,7 +49,8 @@ class FakeClock:
     """A clock that the test advances."""
 
     def __init__(self, now: float = 100.0) -> None:
-        self.time, self.slept = now, False
+        self.time = now
+        self.slept = False
 
     def now(self) -> float:
         return self.time
@@ -63,7 +64,8 @@ class FakeDisk:
     """A disk that records its saves; each lasts until `go` is set."""
 
     def __init__(self, events: list[object], *, error: Exception | None = None) -> None:
-        self._events, self._error = events, error
+        self._events = events
+        self._error = error
         self.turns: SimpleQueue[None] = SimpleQueue()
         self.at_work = ThreadEvent()
 
@@ -90,7 +92,8 @@ class Rig:
         self.events: list[object] = []
         self.sent: list[object] = []
         self.in_flight: list[Outgoing] = []
-        self.clock, self.disk = FakeClock(), FakeDisk(self.events, error=error)
+        self.clock = FakeClock()
+        self.disk = FakeDisk(self.events, error=error)
         self.state: SoftState | None = None
         self.node = Node(
             process=Process(name=name, incarnation=1),
@@ -193,7 +196,8 @@ async def test_only_a_longer_promise_waits_for_the_disk() -> None:
 
 async def test_members_keep_their_groups_while_all_disks_hang() -> None:
     """Three drivers; a fourth group makes each of them write, and is held when the disks go on."""
-    rigs, is_free = {name: Rig(name=name) for name in ("n1", "n2", "n3")}, ThreadEvent()
+    rigs = {name: Rig(name=name) for name in ("n1", "n2", "n3")}
+    is_free = ThreadEvent()
 
     def offer(groups: str) -> None:
         for rig in rigs.values():
@@ -219,7 +223,8 @@ async def test_members_keep_their_groups_while_all_disks_hang() -> None:
         stack.callback(is_free.set)
         is_free.set()
         offer("abc")
-        held, term = await play(1.0), rigs["n1"].node.raft.term
+        held = await play(1.0)
+        term = rigs["n1"].node.raft.term
         assert [*map(len, held)] == [1, 1, 1]
         is_free.clear()
         offer("abcd")

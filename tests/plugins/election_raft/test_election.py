@@ -106,7 +106,8 @@ async def test_candidacy_that_ends_gives_its_group_to_others(tmp_path: Path) -> 
 async def test_member_keeps_leading_when_one_of_two_candidacies_ends(tmp_path: Path) -> None:
     async with RAFT.open(config(1), host(tmp_path, "n1")) as election, create_task_group() as tg:
         assert isinstance(election, RaftElection)
-        api, web = Stand("api"), Stand("web")
+        api = Stand("api")
+        web = Stand("web")
         tg.start_soon(api.run, election)
         tg.start_soon(web.run, election)
         await until(lambda: api.holds and web.holds)
@@ -125,7 +126,7 @@ async def test_member_keeps_leading_when_one_of_two_candidacies_ends(tmp_path: P
 async def test_member_refuses_one_group_too_many_and_holds_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_election, "MOST_GROUPS", 1)
+    monkeypatch.setattr(_election, "MAX_GROUPS", 1)
     async with RAFT.open(config(1), host(tmp_path, "n1")) as election, create_task_group() as tg:
         assert isinstance(election, RaftElection)
         api = Stand("api")
@@ -200,7 +201,8 @@ async def test_move_is_retried_when_the_leader_has_changed(tmp_path: Path, monke
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))
         leader = str(rig.elections[first].status()["leader"])
         second, third = (name for name in rig.stands if name != leader)
-        requests, outdated = rig.elections[second]._leader_requests, [third]
+        requests = rig.elections[second]._leader_requests
+        outdated = [third]
         find = requests._leader
 
         async def find_late() -> str | None:
@@ -331,7 +333,7 @@ async def test_groups_are_spread_and_a_preferred_member_is_heeded(tmp_path: Path
 async def test_all_candidacies_get_their_reports_when_they_are_more_than_fit_into_a_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_candidates, "REPORTS_PER_TURN", 2)
+    monkeypatch.setattr(_candidates, "REPORTS_PER_ITERATION", 2)
     rig = Rig(tmp_path)
     async with rig.running(), create_task_group() as tg:
         groups = [{name: Stand(f"g{number}") for name in rig.elections} for number in range(20)]
@@ -353,7 +355,8 @@ async def test_holder_of_a_parent_leads_its_subgroups(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     async with rig.running(), create_task_group() as tg:
         await rig.holder()
-        election, parts = rig.elections["n1"], [Stand("api+1"), Stand("api+2")]
+        election = rig.elections["n1"]
+        parts = [Stand("api+1"), Stand("api+2")]
         rig.stands["n1"].scope.cancel()
         await rig.stands["n1"].ended.wait()
         for part in parts:

@@ -77,7 +77,8 @@ def test_recovery_keeps_the_placements_and_the_named_members() -> None:
 
 
 def test_recovery_begins_a_later_epoch_each_time() -> None:
-    first, second = begin("n1", seed=1), begin("n1", seed=2)
+    first = begin("n1", seed=1)
+    second = begin("n1", seed=2)
     assert count_of(first.hard_state.epoch) == count_of(second.hard_state.epoch) == 1
     assert first.hard_state.epoch != second.hard_state.epoch
     third = begin("n1", saved=first, seed=3)
@@ -139,7 +140,7 @@ def test_recovered_member_takes_groups_of_members_given_up() -> None:
     group = Group(disks={"n3": alone, **joins})
     group.advance(5.0)
     assert group.holders == ["n3"]
-    assert group["n3"].state.holdings["g"].takeover.why == "n1 was removed"
+    assert group["n3"].state.holdings["g"].failover.why == "n1 was removed"
 
 
 def test_member_added_after_recovery_can_succeed_the_others() -> None:
@@ -299,10 +300,12 @@ class _Member:
     """A member that runs in a task of its own, over real sockets, until `stop`."""
 
     def __init__(self, folder: Path, raft: RaftConfig, name: str) -> None:
-        self._host, self._config = host(folder, name), raft
+        self._host = host(folder, name)
+        self._config = raft
         self.stand = Stand()
         self.election: RaftElection | None = None
-        self.ended, self._stopping = Event(), Event()
+        self.ended = Event()
+        self._stopping = Event()
         self.error: BaseException | None = None
 
     async def run(self) -> None:
@@ -389,7 +392,8 @@ async def test_kept_members_find_each_other_at_new_addresses(tmp_path: Path) -> 
         for member in members:
             await member.stop()
         assert recover(Stopped(tmp_path / "n1"), "--keep", "n1,n2", "--yes") == 0
-        n1, n2 = start("n1", new), start("n2", new)
+        n1 = start("n1", new)
+        n2 = start("n2", new)
         await n2.ended.wait()  # it hears that there is a later epoch, and begins anew
         n2 = start("n2", new)
         await until(lambda: n1.stand.holds or n2.stand.holds)

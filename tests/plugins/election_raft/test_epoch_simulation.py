@@ -86,7 +86,7 @@ def test_pair_is_recorded_again_when_its_second_node_is_replaced():
     world.play(14.0)
     world._delete(world.machines["n2"])
     leader = world.machines["n1"].node
-    world.do(world.machines["n1"], lambda node, now: _remove(node, leader.guests["n2"], now))
+    world.do(world.machines["n1"], lambda node, now: _remove(node, leader.non_voters["n2"], now))
     world.start(world.machines["n3"])
     wait(world, 10)
     assert world.record.voters == {"n1", "n3"}

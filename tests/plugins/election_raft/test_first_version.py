@@ -47,7 +47,8 @@ from kubevip_election_raft._wire.codec import Frame, Hello, Payload, Ping, Welco
 
 WRITTEN = Path(__file__).with_name("first_version")
 
-N1, N2 = Process(name="n1", incarnation=1766187000, disk_id=77), Process(name="n2", incarnation=1766187001, disk_id=78)
+N1 = Process(name="n1", incarnation=1766187000, disk_id=77)
+N2 = Process(name="n2", incarnation=1766187001, disk_id=78)
 GRANT = Grant(term=3, index=17)
 MEMBERS = (
     MemberRecord(name="n1", address="192.168.0.71", port=10000, disk_id=77),

@@ -23,7 +23,7 @@ from kubevip import Port
 from kubevip.testing import free_port
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import Goodbye
-from kubevip_election_raft._machine.last_will import LastWill
+from kubevip_election_raft._machine.goodbye_action import GoodbyeAction
 from kubevip_election_raft._wire import goodbye, transport
 from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
@@ -82,7 +82,8 @@ async def say(payload: bytes) -> None:
 
 
 async def test_goodbye_reaches_every_peer(port: int, peer: Callable[[str], Peer]) -> None:
-    two, three = peer("n2"), peer("n3")
+    two = peer("n2")
+    three = peer("n3")
     async with two.running(), three.running():
         await say(will(port))
         assert two.received == three.received == SAID
@@ -90,8 +91,9 @@ async def test_goodbye_reaches_every_peer(port: int, peer: Callable[[str], Peer]
 
 async def test_member_tells_its_commitment_before_anything_else(port: int, keys: Path) -> None:
     """The member is frozen: its own connections stand, and are silent."""
-    one, two = member("n1", port, keys), member("n2", port, keys)
-    one.transport._secret_hash = hash_secret(SECRET)
+    one = member("n1", port, keys)
+    two = member("n2", port, keys)
+    one.secret_hash = hash_secret(SECRET)
     async with two.running(), one.running():
         await until(lambda: not one.problem("n2") and two.transport._peer_hashes.dead(MAGIC + SECRET))
         await say(will(port))
@@ -120,12 +122,13 @@ async def test_member_ignores_a_goodbye_without_the_secret(
                 await say(will(port, bytes(SECRET_BYTES)))
     assert two.received == []
     assert two.transport.refused_count == 2  # it is said twice: the first might have been late
-    assert "a goodbye that nobody has to believe" in caplog.text
+    assert "a goodbye with an unknown secret" in caplog.text
     assert SECRET.hex() not in caplog.text
 
 
 async def test_goodbye_counts_in_pieces_but_not_cut_short(port: int, peer: Callable[[str], Peer]) -> None:
-    two, said = peer("n2"), MAGIC + SECRET
+    two = peer("n2")
+    said = MAGIC + SECRET
 
     def speak(*pieces: bytes) -> bytes:
         with socket.create_connection(("127.0.0.2", port), timeout=10) as connection:
@@ -207,7 +210,8 @@ async def test_answer_that_is_none_is_a_refusal(port: int, answer: bytes) -> Non
 
 
 def test_commitment_is_that_of_the_newest_process_of_a_peer() -> None:
-    hashes, other = SecretHashes(), b"o" * SECRET_BYTES
+    hashes = SecretHashes()
+    other = b"o" * SECRET_BYTES
     hashes.learn(ONE, hash_secret(SECRET))
     assert hashes.dead(MAGIC + SECRET) == ONE
     hashes.learn(evolve(ONE, incarnation=2), hash_secret(other))
@@ -231,7 +235,7 @@ def test_commitment_accepts_nothing_but_its_secret(said: bytes) -> None:
 
 def test_each_process_draws_a_secret_of_its_own() -> None:
     own = Endpoint(address=config(1).members[0].address, port=Port(10000))
-    assert len({LastWill(lambda *_: None, own).secret_hash for _ in range(100)}) == 100
+    assert len({GoodbyeAction(lambda *_: None, own).secret_hash for _ in range(100)}) == 100
 
 
 class Wills:
@@ -250,7 +254,8 @@ class Wills:
 @pytest.mark.parametrize("has_keys", [True, False], ids=["keys", "plain"])
 async def test_member_revokes_its_goodbye_when_it_stops(port: int, keys: Path, tmp_path: Path, has_keys: bool) -> None:
     settings = config(3, port=Port(port), insecure=not has_keys, pki=keys / "n1" if has_keys else None)
-    two, wills = member("n2", port, keys) if has_keys else Peer("n2", port), Wills()
+    two = member("n2", port, keys) if has_keys else Peer("n2", port)
+    wills = Wills()
     two.transport._identity = two.transport._greeting._identity = evolve(two.identity, cluster="default")
     async with two.running():
         async with RAFT.open(settings, host(tmp_path, "n1", will=wills, incarnation=7)):
@@ -284,6 +289,8 @@ def test_goodbye_imports_only_the_standard_library() -> None:
 def test_member_without_peers_leaves_no_goodbye():
     """The member's keeper would report that no peer heard the goodbye."""
     left = []
-    will = LastWill(lambda order, function, data: left.append(data), Endpoint(address=ip_address("127.0.0.1"), port=1))
-    will.address_to({})
+    will = GoodbyeAction(
+        lambda order, function, data: left.append(data), Endpoint(address=ip_address("127.0.0.1"), port=1)
+    )
+    will.set_recipients({})
     assert left == [None]

@@ -64,8 +64,8 @@ def test_group_leaves_an_unfit_holder_at_most_once_in_a_while() -> None:
     ((moved),) = placer.decide(stands(25, 100, 100), is_there, 100.0)
     placer.record_placement(Entry(term=1, index=2, command=Place(placed=(moved,))).placements)
     assert placer.decide(stands(25, 25, 100), is_there, 101.0) == ()
-    assert placer.look_at == 100.0 + UNFIT_MOVE_SECONDS
-    assert len(placer.decide(stands(25, 25, 100), is_there, placer.look_at)) == 1
+    assert placer.review_at == 100.0 + UNFIT_MOVE_SECONDS
+    assert len(placer.decide(stands(25, 25, 100), is_there, placer.review_at)) == 1
 
 
 def test_preferred_member_gets_no_group_back_when_less_fit() -> None:
@@ -79,14 +79,16 @@ def test_preferred_member_gets_no_group_back_when_less_fit() -> None:
 @pytest.mark.parametrize("other", [(), ("n1",), ("n3", "n2")])
 def test_group_fails_back_only_when_both_files_agree(other: tuple[str, ...]) -> None:
     """The files are changed one after the other, and that of n2 is the last."""
-    placer, new = held_by_n1(), stands(100, 100, 100, prefer=("n2",), fail_back=0.0)
+    placer = held_by_n1()
+    new = stands(100, 100, 100, prefer=("n2",), fail_back=0.0)
     old = stands(100, 100, 100, prefer=other, fail_back=0.0)
     assert placer.decide(new | {"n2": old["n2"]}, is_there, 100.0) == ()
     assert placer.decide(new, is_there, 101.0) == (Placed(group="g", process=PROCESSES["n2"], why="preferred"),)
 
 
 def test_group_fails_back_only_after_an_overload_has_ended() -> None:
-    placer, there = held_by_n1(), stands(100, 100, 100, prefer=("n2",), fail_back=5.0)
+    placer = held_by_n1()
+    there = stands(100, 100, 100, prefer=("n2",), fail_back=5.0)
     overloaded = mark(there, "n2", is_overloaded=True)
     assert placer.decide(overloaded, is_there, 100.0) == placer.decide(overloaded, is_there, 200.0) == ()
     assert placer.decide(there, is_there, 201.0) == ()

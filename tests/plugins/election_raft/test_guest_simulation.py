@@ -43,7 +43,7 @@ def test_every_member_takes_part_again_after_rare_faults(seed: int) -> None:
 
 def test_simulator_draws_every_kind_of_group() -> None:
     drawn = [draw_guests(Random(seed)) for seed in range(200)]
-    assert {(weather.founders, weather.most_voters) for weather in drawn} == {(1, 3), (1, 5), (3, 3), (3, 5), (3, 0)}
+    assert {(weather.founders, weather.max_voters) for weather in drawn} == {(1, 3), (1, 5), (3, 3), (3, 5), (3, 0)}
     assert {weather.is_reckless for weather in drawn} == {True, False}
 
 

@@ -34,7 +34,7 @@ def lead(*guests: str, **options: int) -> Group:
 
 def test_guest_holds_by_the_promises_of_voters() -> None:
     group = lead("n4")
-    assert group["n4"].roster.membership is Membership.GUEST
+    assert group["n4"].roster.membership is Membership.NON_VOTER
     assert group["n4"].members == ("n1", "n2", "n3")
     assert group["n1"].move("g", "n4", group.now) == ""
     group.advance(0.2)
@@ -71,7 +71,7 @@ async def test_member_knows_the_marks_of_guests() -> None:
     assert election.marks("g") == ("0",)
     group.join("n4")
     group.cut_off("n4")
-    node.member_changes.add_guests([MemberRecord(name="n4", disk_id=0xABC)], group.now)
+    node.member_changes.add_non_voters([MemberRecord(name="n4", disk_id=0xABC)], group.now)
     group.advance(0.2)
     election.changed(node.state)
     assert election.marks("g") == ("0", "abc")
@@ -109,7 +109,7 @@ def test_groups_of_a_dead_member_go_to_voters_and_guests() -> None:
 @pytest.mark.computing
 def test_members_that_come_late_get_their_share() -> None:
     """The groups come from members that hold more than the average, once, and after a while."""
-    group = Group(1, most_voters=3, groups=tuple(f"g{number}" for number in range(12)))
+    group = Group(1, max_voters=3, groups=tuple(f"g{number}" for number in range(12)))
     group.elect()
     group.invite("n2", "n3", "n4")
     group.advance(8)
@@ -135,17 +135,17 @@ def test_earlier_release_votes_in_no_group_with_guests() -> None:
     refusals = list[str]()
 
     def add(node: Node, now: float) -> Ready:
-        refusals.append(node.member_changes.add_guests([MemberRecord(name="n4")], now))
+        refusals.append(node.member_changes.add_non_voters([MemberRecord(name="n4")], now))
         return node.tick(now)
 
     group.do("n1", add)
     assert refusals == ["n3 has to run this release first: it may not know members that do not vote"]
-    assert group["n1"].roster.object_to(outdated) == ""
+    assert group["n1"].roster.check_compatibility(outdated) == ""
     group.meet("n1", "n3")
     group.do("n1", add)
     assert refusals[1:] == [""]
-    assert "install the one of the others" in group["n1"].roster.object_to(outdated)
-    assert group["n1"].roster.object_to(group["n3"].roster.introduce_to()) == ""
+    assert "install the one of the others" in group["n1"].roster.check_compatibility(outdated)
+    assert group["n1"].roster.check_compatibility(group["n3"].roster.introduce_to()) == ""
 
 
 def test_guest_that_is_cut_off_knows_no_leader_after_a_while() -> None:
@@ -188,11 +188,11 @@ def test_leader_says_little_to_guests() -> None:
 
 def test_group_grows_from_its_first_member() -> None:
     """New machines ask to join by themselves; with three, three vote."""
-    group = Group(1, most_voters=5)
+    group = Group(1, max_voters=5)
     group.elect()
     group.invite("n2")
     group.advance(5)
-    assert (group["n2"].members, list(group["n2"].guests)) == (("n1",), ["n2"])
+    assert (group["n2"].members, list(group["n2"].non_voters)) == (("n1",), ["n2"])
     group.invite("n3")
     group.advance(5)
     assert group["n2"].members == ("n1", "n2", "n3")
@@ -202,7 +202,7 @@ def test_group_grows_from_its_first_member() -> None:
 
 
 def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
-    group = Group(1, most_voters=5)
+    group = Group(1, max_voters=5)
     group.elect()
     group.invite("n2")
     group.advance(3)
@@ -219,7 +219,7 @@ def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
 
 @pytest.mark.parametrize(("down", "stopping", "left"), [("n3", "n2", "n1"), ("n3", "n1", "n2"), ("n1", "n2", "n3")])
 def test_voter_passes_its_vote_on_while_another_is_down(down, stopping, left):
-    group = Group(1, most_voters=5)
+    group = Group(1, max_voters=5)
     group.elect()
     group.invite("n2", "n3")
     group.advance(5)
@@ -233,7 +233,7 @@ def test_voter_passes_its_vote_on_while_another_is_down(down, stopping, left):
 
 
 def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:
-    group = Group(1, most_voters=3)
+    group = Group(1, max_voters=3)
     group.elect()
     group.invite("n2", "n3", "n4")
     group.advance(5)
@@ -245,7 +245,7 @@ def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:
     assert group["n1"].members == ("n1", "n3", "n4")
     group.restart("n2")
     group.advance(2)
-    assert group["n2"].roster.membership is Membership.GUEST
+    assert group["n2"].roster.membership is Membership.NON_VOTER
     assert group["n2"].members == ("n1", "n3", "n4")
 
 
@@ -295,12 +295,12 @@ def _promote(group: Group, name: str) -> str:
 
 def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
     """The member alone stands for a group, so no other wanted to lead: it was elected again whenever it resigned."""
-    group = lead(most_voters=3)
+    group = lead(max_voters=3)
     for name in group.names:
         group.offer(name, 100 if name == "n1" else None)
         group[name].roster.cluster = ClusterView(deleted=frozenset({"n1"}))
     group.advance(4)
-    assert group["n1"].roster.is_guest
+    assert group["n1"].roster.is_non_voter
     assert group.holders == ["n1"]
 
 
@@ -316,7 +316,7 @@ def test_newcomer_forgets_members_that_were_never_agreed_on():
 
 @pytest.mark.parametrize("seconds", [0.3, 0.5, 0.7])
 def test_deleted_voter_votes_while_the_majority_needs_it(seconds: float) -> None:
-    group = Group(1, most_voters=3)
+    group = Group(1, max_voters=3)
     group.elect()
     group.invite("n2", "n3")
     group.advance(5 + seconds)

@@ -36,7 +36,7 @@ def start_three(groups=6):
 
 
 def start_with_two_guests():
-    weather = GuestWeather(members=5, founders=3, most_voters=3, **CALM)
+    weather = GuestWeather(members=5, founders=3, max_voters=3, **CALM)
     return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
 
 
@@ -56,7 +56,9 @@ def list_successors(world):
 
 def pick(world, role):
     leader = find_leader(world)
-    return {"leader": [leader.process.name], "follower": leader.roster.other_voters, "guest": [*leader.guests]}[role][0]
+    return {"leader": [leader.process.name], "follower": leader.roster.other_voters, "guest": [*leader.non_voters]}[
+        role
+    ][0]
 
 
 def count_held(world):
@@ -98,7 +100,8 @@ def hang(world, names, seconds=1e6):
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_with_a_slow_disk_keeps_and_takes_groups(role):
     world = start_three()
-    name, term = pick(world, role), find_leader(world).raft.term
+    name = pick(world, role)
+    term = find_leader(world).raft.term
     hang(world, [name])
     wait(world, HUNG_SECONDS - 0.1)
     assert world.machines[name].is_syncing
@@ -161,7 +164,7 @@ def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
 @pytest.mark.computing
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
-    weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
+    weather = GuestWeather(members=3, founders=3, max_voters=3, **CALM)
     world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
     slow_down(world, name := pick(world, "follower"))
     hang(world, [name], 0.0)
@@ -180,7 +183,7 @@ def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
     """A follower of an earlier release does not call itself overloaded."""
-    weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
+    weather = GuestWeather(members=3, founders=3, max_voters=3, **CALM)
     world = start_three() if reason == "fail-back" else start(WithGuests(1, weather=weather))
     wait(world, 10.0)
     name = pick(world, "follower")
@@ -243,15 +246,18 @@ def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
 
 def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
     """The member gets the snapshot once, and vouches for it after the save. As the only fit one it holds all groups."""
-    monkeypatch.setattr(raft, "MOST_COMMITTED_ENTRIES", 4)
+    monkeypatch.setattr(raft, "MAX_COMMITTED_ENTRIES", 4)
     world = start_three()
-    leader, name = find_leader(world), pick(world, "follower")
+    leader = find_leader(world)
+    name = pick(world, "follower")
     hang(world, [name], 20.0)
     for other in world.machines.keys() - {name}:
         offer(world, other, fitness=0)
     wait(world, 1.0)
-    node, received = world.machines[name].node, []
-    handle, saved = node._receive, leader.raft.leader.followers[name].matched
+    node = world.machines[name].node
+    received = []
+    handle = node._receive
+    saved = leader.raft.leader.followers[name].matched
     node._receive = lambda *_: None  # it misses entries that the leader then compacts
     for _ in range(6):
         leader.placing.propose(NoOp(), world.machines[leader.process.name].local(world.now))

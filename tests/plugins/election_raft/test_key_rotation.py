@@ -7,20 +7,22 @@ from tests.plugins.election_raft.test_membership import shared
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._membership.key_rotation import Survey, summarize
-from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup
+from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster
 from kubevip_election_raft._tls.derived_keys import write_keys
 from kubevip_election_raft._tls.keys import MADE_BY, PREVIOUS, load_keys
 
 MEMBERS = tuple(MemberRecord(name=f"n{number}", disk_id=number) for number in (1, 2, 3))
-HAS_KEY, LACKS_KEY = NoGroup("wrong cluster", is_other_cluster=True), NoGroup("wrong CA", has_other_keys=True)
-SILENT = NoGroup("no answer")
-MOVED = FoundGroup(answered_by="n2", members=MEMBERS)
-NEW = FoundGroup(answered_by="n2", members=(MemberRecord(name="n2", disk_id=77),))
+HAS_KEY = NoCluster("wrong cluster", is_other_cluster=True)
+LACKS_KEY = NoCluster("wrong CA", has_other_keys=True)
+SILENT = NoCluster("no answer")
+MOVED = FoundCluster(answered_by="n2", members=MEMBERS)
+NEW = FoundCluster(answered_by="n2", members=(MemberRecord(name="n2", disk_id=77),))
 
 
 def test_keys_of_the_running_group_are_kept(tmp_path):
     """A second new key does not replace them: the group has never used the first new one."""
-    folder, made = tmp_path / "keys", []
+    folder = tmp_path / "keys"
+    made = []
     for number in range(3):
         (tmp_path / str(number)).mkdir()
         key = shared(tmp_path / str(number))

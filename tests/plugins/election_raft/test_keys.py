@@ -46,7 +46,7 @@ def test_error_tells_missing_keys_from_a_missing_file(tmp_path: Path, keys: Path
     with pytest.raises(NoKeysError, match=r"there are no keys \(ca\.crt, tls\.crt, tls\.key\)"):
         load_keys(tmp_path / "nowhere", "n1")
     (keys / "n1" / "tls.key").unlink()
-    with pytest.raises(KeysError, match=r"n1/tls\.key: the file is missing; copy the whole folder") as caught:
+    with pytest.raises(KeysError, match=r"n1/tls\.key: the file is missing; copy the whole directory") as caught:
         load_keys(keys / "n1", "n1")
     assert not isinstance(caught.value, NoKeysError)
 

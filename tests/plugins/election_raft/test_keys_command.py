@@ -146,9 +146,11 @@ def test_show_tells_what_is_wrong(out: str, capsys: pytest.CaptureFixture[str]) 
 
 def meets(one: Keys, other: Keys) -> str:
     """Let two members meet; return the problem, or ""."""
-    asking, serving = TlsChannel(one.client, is_server=False), TlsChannel(other.server, is_server=True)
+    asking = TlsChannel(one.client, is_server=False)
+    serving = TlsChannel(other.server, is_server=True)
     try:
-        data, has_met = b"", False
+        data = b""
+        has_met = False
         while not has_met:
             has_met = asking.shake(data)
             serving.shake(asking.outgoing())
@@ -164,7 +166,7 @@ def test_members_one_ca_step_apart_accept_each_other(tmp_path: Path) -> None:
     store.create(("n1", "n2"))
 
     def all_keys() -> dict[str, Keys]:
-        return {name: load_keys(store.folder / name, name) for name in store.members}
+        return {name: load_keys(store.directory / name, name) for name in store.members}
 
     stages = [all_keys()]
     for step in Step:
@@ -183,9 +185,9 @@ def test_member_added_during_a_ca_change_is_accepted_by_all(tmp_path: Path) -> N
     store.create(("n1",))
     for number, _ in enumerate(Step):
         store.replace_authority()
-        before = load_keys(store.folder / "n1", "n1")
+        before = load_keys(store.directory / "n1", "n1")
         store.add(f"m{number}")
-        assert meets(load_keys(store.folder / f"m{number}", f"m{number}"), before) == ""
+        assert meets(load_keys(store.directory / f"m{number}", f"m{number}"), before) == ""
 
 
 def test_step_that_was_interrupted_is_completed(tmp_path: Path) -> None:
@@ -193,10 +195,11 @@ def test_step_that_was_interrupted_is_completed(tmp_path: Path) -> None:
     store.create(("n1",))
     store.replace_authority()
     store.replace_authority()
-    (store.ca_folder / "next.crt").replace(store.ca_folder / "ca.crt")  # and no further
+    (store.ca_directory / "next.crt").replace(store.ca_directory / "ca.crt")  # and no further
     store.add("n2")
-    assert not (store.ca_folder / "next.key").exists()
-    one, two = load_keys(store.folder / "n1", "n1"), load_keys(store.folder / "n2", "n2")
+    assert not (store.ca_directory / "next.key").exists()
+    one = load_keys(store.directory / "n1", "n1")
+    two = load_keys(store.directory / "n2", "n2")
     assert meets(one, two) == ""
     assert one.trusted == two.trusted
 
@@ -204,9 +207,9 @@ def test_step_that_was_interrupted_is_completed(tmp_path: Path) -> None:
 def test_ca_that_was_tampered_with_is_refused(tmp_path: Path) -> None:
     store = KeyStore(tmp_path / "keys")
     store.create(("n1",))
-    (store.ca_folder / "ca.key").write_text("rubbish")
+    (store.ca_directory / "ca.key").write_text("rubbish")
     with pytest.raises(KeysError, match="the key of the CA cannot be read"):
         store.add("n2")
-    (store.ca_folder / "ca.crt").write_text("rubbish")
+    (store.ca_directory / "ca.crt").write_text("rubbish")
     with pytest.raises(KeysError):
         store.add("n2")

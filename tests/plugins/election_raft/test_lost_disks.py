@@ -11,7 +11,7 @@ from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.state.lost_disks import SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.entries import NO_DISK, Grant, Process
 from kubevip_election_raft._consensus.values.messages import Introduction, PromiseResponse
-from kubevip_election_raft._consensus.values.ready import Takeover
+from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import describe_others
 from kubevip_election_raft._report.remedies import describe_lost_quorum
@@ -249,8 +249,8 @@ def test_survivor_is_told_to_join_without_certificates():
 def test_holder_ignores_the_answer_to_another_disk():
     holder = Holder(Process(name="n1", incarnation=1, disk_id=7), DEFAULT)
     holder.set_voters(["n2"], 0, 0.0)
-    takeover = Takeover(why="first", silent_since=None, stood_at=0.0)
-    holder.place(["g"], Grant(term=1, index=1), takeover, is_committed=True, now=0.0)
+    failover = Failover(why="first", silent_since=None, stood_at=0.0)
+    holder.place(["g"], Grant(term=1, index=1), failover, is_committed=True, now=0.0)
     answer = partial(PromiseResponse, round=holder.ask(0.0).round, incarnation=1)
     holder.answer("n2", answer(disk_id=8), 0.0)
     assert not holder.holdings

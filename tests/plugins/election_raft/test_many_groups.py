@@ -12,7 +12,7 @@ from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART, PART_SECONDS
+from kubevip_election_raft._consensus.values.sizes import BATCH_SECONDS, NEW_GROUPS_PER_BATCH
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices
 
@@ -58,9 +58,11 @@ def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
     world.play(1.0)
     assert world.holders().total() == 1000
     world.stall(0.12, until=3.0)
-    node, before = world.node("n1"), world.holders()
+    node = world.node("n1")
+    before = world.holders()
     assert node.overload.is_active
-    terms, decisions = node.raft.term, max(world.invariants.committed)
+    terms = node.raft.term
+    decisions = max(world.invariants.committed)
     world.stall(0.2, until=6.0)
     assert before["n1"] > 0
     assert world.holders() == before
@@ -71,7 +73,8 @@ def test_groups_of_a_dead_node_move_in_few_entries() -> None:
     world = SlowNode(3, weather=CALM)
     world.begin()
     world.play(1.0)
-    before, decisions = world.holders(), max(world.invariants.committed)
+    before = world.holders()
+    decisions = max(world.invariants.committed)
     lost = max(before, key=before.__getitem__)
     world.crash(world.machines[lost])
     world.play(2.0)
@@ -144,35 +147,36 @@ def count_held(group: Group) -> list[int]:
 
 
 def test_leader_places_new_groups_in_parts() -> None:
-    group, counts = Group(groups=tuple(f"g{number}" for number in range(300))), set()
+    group = Group(groups=tuple(f"g{number}" for number in range(300)))
+    counts = set()
     while group.now < 0.5:
-        group.advance(PART_SECONDS / 2)
+        group.advance(BATCH_SECONDS / 2)
         counts.add(sum(count_held(group)))
-    assert counts == {0, NEW_GROUPS_PER_PART, 2 * NEW_GROUPS_PER_PART, 300}
+    assert counts == {0, NEW_GROUPS_PER_BATCH, 2 * NEW_GROUPS_PER_BATCH, 300}
 
 
 def test_groups_leave_a_holder_that_answers_in_parts() -> None:
     group = hold_150_each()
     group.offer("n1", is_leaving=True)
     assert group["n1"].placing.placer.count_kept("n1") == 0
-    group.advance(PART_SECONDS / 2)
+    group.advance(BATCH_SECONDS / 2)
     for left in (121, 92, 63, 34, 5, 0):  # a sixteenth of all groups at a time
         assert (count_held(group)[0], sum(count_held(group))) == (left, 450)
-        group.advance(PART_SECONDS)
+        group.advance(BATCH_SECONDS)
 
 
 def test_groups_move_at_once_when_their_holder_gives_up() -> None:
     group = hold_150_each()
     group.offer("n3", is_leaving=True)
     group.offer("n3", None)
-    group.advance(PART_SECONDS / 2)
+    group.advance(BATCH_SECONDS / 2)
     assert count_held(group) == [225, 225, 0]
 
 
 def test_groups_leave_a_drained_holder_in_parts() -> None:
     group = hold_150_each()
     group.offer("n3", 0)
-    group.advance(PART_SECONDS / 2)
+    group.advance(BATCH_SECONDS / 2)
     assert (count_held(group)[2], sum(count_held(group))) == (121, 450)
 
 
@@ -196,7 +200,7 @@ def test_restarted_member_learns_the_offers_of_its_peers() -> None:
 
 
 def test_member_compacts_few_entries_that_place_many_groups(monkeypatch) -> None:
-    monkeypatch.setattr(raft, "MOST_COMMITTED_GROUPS", 450)
+    monkeypatch.setattr(raft, "MAX_COMMITTED_GROUPS", 450)
     group = hold_150_each()
     group.advance(0.6)
     assert [member.disk.entries for member in group.members.values()] == [(), (), ()]
@@ -226,7 +230,8 @@ def test_leader_that_is_always_late_replaces_a_dead_holder() -> None:
 
 @pytest.mark.parametrize(("is_leaving", "warnings"), [(False, 1), (True, 0)])
 def test_member_warns_once_of_overload_unless_it_stops(is_leaving, warnings, caplog) -> None:
-    group, notices = Group(), Notices(finds_itself=True)
+    group = Group()
+    notices = Notices(finds_itself=True)
     group.offer("n2", is_leaving=is_leaving)
     for late in range(1, 2 * LATE_TICKS):
         group["n2"]._note_lateness(0.1 * late, group.now + late)

@@ -25,7 +25,7 @@ from kubevip_election_raft._consensus.values.messages import (
     MembersResponse,
 )
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._leader_requests import Answer, LeaderRequests
+from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft.plugin import RAFT
 from kubevip_netfilter.clock import Clock
 
@@ -107,9 +107,10 @@ async def test_member_change_is_retried_when_the_answer_is_lost(
         fields = {"name": other, "address": f"127.0.0.{other[1:]}", "port": int(rig.config.port)}
         if verb == "add":
             await rig.elections[leader].request("remove", {"name": other})
-        take, lost = rig.elections[asked]._leader_requests.handle_answer, list[Answer]()
+        take = rig.elections[asked]._leader_requests.handle_answer
+        lost = list[LeaderResponse]()
 
-        def lose_the_first(answer: Answer) -> None:
+        def lose_the_first(answer: LeaderResponse) -> None:
             is_done = isinstance(answer, MembersResponse) and not answer.refusal
             lost.append(answer) if is_done and not lost else take(answer)
 
@@ -335,7 +336,8 @@ async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path)
 @pytest.mark.process
 async def test_members_form_no_group_when_their_files_differ(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     raft = config(4)
-    ours, theirs = evolve(raft, members=raft.members[:3]), evolve(raft, members=(*raft.members[:2], raft.members[3]))
+    ours = evolve(raft, members=raft.members[:3])
+    theirs = evolve(raft, members=(*raft.members[:2], raft.members[3]))
     async with (
         RAFT.open(ours, host(tmp_path, "n1")) as one,
         RAFT.open(theirs, host(tmp_path, "n2")) as two,

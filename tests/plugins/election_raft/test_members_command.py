@@ -16,7 +16,8 @@ class FakeClient:
     """A daemon that answers every request."""
 
     def __init__(self, answer: object) -> None:
-        self.answer, self.asked = answer, list[tuple[str, dict[str, object], object]]()
+        self.answer = answer
+        self.asked = list[tuple[str, dict[str, object], object]]()
 
     def request(self, verb: str, args: Mapping[str, object], target: object) -> object:
         self.asked.append((verb, dict(args), target))

@@ -31,11 +31,11 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._group_file.content import AwaitedFileError, GroupFile
 from kubevip_election_raft._membership.discovery import discovery_of
-from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
+from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
 from kubevip_election_raft._membership.own_address import own_address
-from kubevip_election_raft._membership.rejoin import is_founded_anew, is_needless, is_obsolete
+from kubevip_election_raft._membership.rejoin import is_bootstrapped_again, is_obsolete, should_join_other_cluster
 from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted
-from kubevip_election_raft._membership.search import NoGroupError, search_group
+from kubevip_election_raft._membership.search import NoClusterError, search_cluster
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.derived_keys import derive_authority, write_keys
 from kubevip_election_raft._tls.keyring import Keyring
@@ -190,29 +190,33 @@ def peer(name: str, port: int, folder: Path, key: Path) -> Peer:
 @pytest.mark.anyio
 async def test_member_tells_whoever_proves_its_name_of_the_group(tmp_path: Path, port: int) -> None:
     key = shared(tmp_path)
-    one, two = peer("n1", port, tmp_path, key), peer("n2", port, tmp_path, key)
+    one = peer("n1", port, tmp_path, key)
+    two = peer("n2", port, tmp_path, key)
     (tmp_path / "other").mkdir()
     stranger = peer("n3", port, tmp_path / "other", shared(tmp_path / "other"))
     at = one.endpoints["n1"]
-    assert await look_up(at, two.identity, two.transport._keyring) == NoGroup("refused")
+    assert await look_up(at, two.identity, two.transport._keyring) == NoCluster("refused")
     async with one.running():
         found = await look_up(at, two.identity, two.transport._keyring)
-        assert isinstance(found, FoundGroup)
+        assert isinstance(found, FoundCluster)
         assert (found.answered_by, [record.name for record in found.members]) == ("n1", list(NAMES))
-        assert isinstance(await look_up(at, stranger.identity, stranger.transport._keyring), NoGroup)
+        assert isinstance(await look_up(at, stranger.identity, stranger.transport._keyring), NoCluster)
     assert not one.met  # it was a request
 
 
 @pytest.mark.anyio
 async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) -> None:
-    key, own = shared(tmp_path), MemberRecord(name="n2", address="127.0.0.2", port=port)
+    key = shared(tmp_path)
+    own = MemberRecord(name="n2", address="127.0.0.2", port=port)
     two = peer("n2", port, tmp_path, key)
-    at, keyring, times = two.endpoints["n1"], two.transport._keyring, count(step=2.0)
+    at = two.endpoints["n1"]
+    keyring = two.transport._keyring
+    times = count(step=2.0)
 
-    async def search(*, is_first: bool) -> FoundGroup:
-        return await search_group([at], two.identity, keyring, own, is_first=is_first, clock=lambda: next(times))
+    async def search(*, is_first: bool) -> FoundCluster:
+        return await search_cluster([at], two.identity, keyring, own, is_first=is_first, clock=lambda: next(times))
 
-    with pytest.raises(NoGroupError, match=r"no member of the group answers at 127\.0\.0\.1:\d+ \(refused\)"):
+    with pytest.raises(NoClusterError, match=r"no member of the group answers at 127\.0\.0\.1:\d+ \(refused\)"):
         await search(is_first=False)
     assert (await search(is_first=True)).members == (own,)
     async with peer("n1", port, tmp_path, key).running():
@@ -224,13 +228,14 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
 async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port: int) -> None:
     """The Secret was deleted, and another node has not noticed it yet."""
     old, new = (peer(name, port, tmp_path, shared(tmp_path)) for name in ("n1", "n2"))
-    own, times = MemberRecord(name="n2"), count(step=5.0)
+    own = MemberRecord(name="n2")
+    times = count(step=5.0)
     asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
     how = {"is_first": True, "clock": lambda: next(times), "group_file": GroupFile(address="", ca_key="")}
     async with old.running():
-        with pytest.raises(NoGroupError, match=r"127\.0\.0\.1:\d+ has the key of another group"):
-            await search_group(*asks, **how)
-    assert (await search_group(*asks, **how)).members == (own,)
+        with pytest.raises(NoClusterError, match=r"127\.0\.0\.1:\d+ has the key of another group"):
+            await search_cluster(*asks, **how)
+    assert (await search_cluster(*asks, **how)).members == (own,)
 
 
 # The end of a group
@@ -252,7 +257,7 @@ def test_group_is_over_when_its_only_voter_founds_another(
 ) -> None:
     records = [MemberRecord(name=name, disk_id=it) for name, it in voters.items()]
     process = Process(name="n1", incarnation=1, disk_id=disk_id)
-    assert is_founded_anew(records, process, Introduction(has_state=has_state)) is is_over
+    assert is_bootstrapped_again(records, process, Introduction(has_state=has_state)) is is_over
 
 
 @pytest.mark.parametrize(
@@ -275,7 +280,7 @@ def test_founder_that_is_alone_joins_another_group(voters: dict[str, int], is_ov
         now=0.0,
     )
     others = [MemberRecord(name=name, disk_id=disk_id) for name, disk_id in voters.items()]
-    assert is_needless(node, others) is is_over
+    assert should_join_other_cluster(node, others) is is_over
 
 
 @pytest.mark.parametrize(
@@ -298,9 +303,10 @@ def test_group_is_dead_that_needs_a_lost_disk(voters: dict[str, int], is_dead: b
 
 def test_guest_is_removed_when_it_stays_away() -> None:
     """How long one was away before this member led is not known, so that does not count."""
-    absences, never = Absences(), -math.inf
+    absences = Absences()
+    never = -math.inf
     seen = {
-        now: absences.find_overdue_guests(
+        now: absences.find_overdue_non_voters(
             {"here": now - 1, "back": now - 1 if now > 1000 else never, "gone": never}, now
         )
         for now in (0.0, 1000.0, 2000.0, GONE_SECONDS)
@@ -309,7 +315,7 @@ def test_guest_is_removed_when_it_stays_away() -> None:
 
 
 def test_removed_guest_is_one_again_when_it_comes_back() -> None:
-    group = Group(most_voters=5)
+    group = Group(max_voters=5)
     group.elect()
     for pair in (("n1", "n2"), ("n1", "n3"), ("n2", "n3")):
         group.meet(*pair)
@@ -317,16 +323,16 @@ def test_removed_guest_is_one_again_when_it_comes_back() -> None:
     group.crash("n4")
     group["n1"].change_members(MemberRecord(name="n4"), is_removal=True, now=group.now)
     group.advance(1)
-    assert "n4" not in group["n1"].guests
+    assert "n4" not in group["n1"].non_voters
     group.restart("n4")
     group.meet("n1", "n4")
     group.advance(1)
-    assert "n4" in group["n1"].guests
+    assert "n4" in group["n1"].non_voters
 
 
 @pytest.mark.parametrize("name", ["n1", "n3"])
 def test_deleted_node_loses_its_vote_and_then_its_place(name):
-    group = lead("n4", most_voters=3)
+    group = lead("n4", max_voters=3)
     for each in group.members:
         group[each].roster.cluster = ClusterView(deleted=frozenset({name}))
     group.advance(4)
@@ -341,7 +347,7 @@ def test_deleted_node_loses_its_vote_and_then_its_place(name):
 
 def test_only_the_majority_removes_deleted_nodes():
     """Each side of a partition reads that the other one was deleted."""
-    group = lead(most_voters=3)
+    group = lead(max_voters=3)
     group.cut_off("n1")
     group["n1"].roster.cluster = ClusterView(deleted=frozenset({"n2", "n3"}))
     group["n2"].roster.cluster = group["n3"].roster.cluster = ClusterView(deleted=frozenset({"n1"}))

@@ -50,7 +50,8 @@ def member(name: str, port: int, keys: Path, *, owner: str = "", incarnation: in
 
 
 async def test_members_with_keys_hear_each_other(port: int, keys: Path) -> None:
-    one, two = member("n1", port, keys), member("n2", port, keys)
+    one = member("n1", port, keys)
+    two = member("n2", port, keys)
     async with one.running(), two.running():
         await until(lambda: not one.problem("n2") and not two.problem("n1"))
         for number in range(100):
@@ -66,7 +67,8 @@ async def test_member_of_another_ca_is_refused_and_counted(
     port: int, keys: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Scenario 145."""
-    one, two = member("n1", port, keys), member("n2", port, make_keys(tmp_path / "other"))
+    one = member("n1", port, keys)
+    two = member("n2", port, make_keys(tmp_path / "other"))
     with caplog.at_level(logging.INFO, "kubevip.raft"):
         async with one.running(), two.running():
             await until(lambda: one.problem("n2") == two.problem("n1") == "wrong CA")
@@ -94,7 +96,8 @@ async def test_member_trusts_the_certificate_not_the_address(
     port: int, keys: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Scenario 145: n3 is at n2's address with keys of its own, which are good, and says that it is n2."""
-    one, three = member("n1", port, keys), member("n2", port, keys, owner="n3")
+    one = member("n1", port, keys)
+    three = member("n2", port, keys, owner="n3")
     async with one.running(), three.running():
         await until(lambda: one.problem("n2") == "n3 is there")
         await until(lambda: three.problem("n1") == "its certificate is for n3, not for n2")
@@ -158,7 +161,8 @@ async def test_member_reads_no_frame_before_the_handshake(
 
 
 async def test_members_with_and_without_keys_do_not_meet_and_say_why(port: int, keys: Path) -> None:
-    one, two = member("n1", port, keys), Peer("n2", port)
+    one = member("n1", port, keys)
+    two = Peer("n2", port)
     async with one.running(), two.running():
         await until(lambda: two.problem("n1") == "it has keys, and this member was told to do without")
         await until(lambda: one.problem("n2") == "refused")
@@ -177,7 +181,8 @@ async def test_handshake_that_does_not_go_on_is_ended(
 
 async def test_admission_limits_handshakes_with_strangers(port: int, keys: Path) -> None:
     """Scenario 156: each handshake costs a millisecond; strangers get so many in a row, and members their own."""
-    one, two = member("n1", port, keys), member("n2", port, keys)
+    one = member("n1", port, keys)
+    two = member("n2", port, keys)
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(one.running())
         one.transport._admission._left = 3.0
@@ -192,7 +197,7 @@ async def test_admission_limits_handshakes_with_strangers(port: int, keys: Path)
 def test_admission_accepts_strangers_again_after_a_while() -> None:
     now = 0.0
     join_endpoint = admission.Admission(["127.0.0.2"], lambda: now)
-    for _ in range(admission.MOST_STRANGERS_IN_A_ROW):
+    for _ in range(admission.MAX_STRANGER_BURST):
         assert join_endpoint.admit("127.0.0.9") == ""
         join_endpoint.leave("")
     assert join_endpoint.admit("127.0.0.9") is None
@@ -221,7 +226,7 @@ def soon(monkeypatch: pytest.MonkeyPatch) -> None:
 def install(store: KeyStore, place: Path, name: str) -> None:
     """Copy the keys of a member to where it has them, as scp does."""
     (place / name).mkdir(exist_ok=True)
-    for path in sorted((store.folder / name).iterdir()):
+    for path in sorted((store.directory / name).iterdir()):
         shutil.copy(path, place / name / path.name)
 
 
@@ -234,7 +239,8 @@ async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_p
     place.mkdir()
     for name in NAMES:
         install(store, place, name)
-    one, two = member("n1", port, place), member("n2", port, place)
+    one = member("n1", port, place)
+    two = member("n2", port, place)
     async with one.running(), two.running():
         await until(lambda: not one.problem("n2") and not two.problem("n1"))
         for _ in Step:
@@ -260,7 +266,8 @@ async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.Monkey
     place.mkdir()
     for name in NAMES:
         install(store, place, name)
-    renewed, installed = list[str](), list[str]()
+    renewed = list[str]()
+    installed = list[str]()
     refresh = Keyring.refresh
 
     def count(keyring: Keyring) -> bool:

@@ -12,7 +12,7 @@ from kubevip import Port
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import (
     ASKING_SECONDS,
-    MOST_STRANGERS,
+    MAX_STRANGERS,
     STAYING_SECONDS,
     Introductions,
     Membership,
@@ -101,7 +101,7 @@ def after(node: Node, *readies: Ready) -> Saved:
 def test_new_member_does_not_vote_before_it_met_a_peer() -> None:
     node = newcomer()
     assert node.roster.membership is Membership.ASKS
-    assert node.raft.timer.due == node.raft._found_at == float("inf")
+    assert node.raft.timer.due == node.raft._bootstrap_at == float("inf")
     node.tick(100.0)
     assert node.state.role is Role.FOLLOWER
     answer = ask_for_vote(node, "n2", 1, 100.0)
@@ -206,7 +206,8 @@ def test_restarted_member_is_known_before_it_formed_a_group() -> None:
 
 def test_unelected_founder_introduces_itself_again() -> None:
     """Of four, two may have founded the group, and the others may know them as newcomers only."""
-    founder, other = newcomer("n1", listed("n1", "n2", "n3", "n4")), newcomer("n2", listed("n1", "n2", "n3", "n4"))
+    founder = newcomer("n1", listed("n1", "n2", "n3", "n4"))
+    other = newcomer("n2", listed("n1", "n2", "n3", "n4"))
     fresh = Introduction(has_state=False, members=listed("n1", "n2", "n3", "n4"))
     for name in ("n2", "n3"):
         founder.meet(process(name), fresh, 0.01)
@@ -363,7 +364,8 @@ def test_removal_causes_a_warning_only_if_it_lasts(is_added_again, warnings, cap
 
 
 def test_removed_member_warns_once(caplog: pytest.LogCaptureFixture) -> None:
-    node, notices = member("n3"), Notices()
+    node = member("n3")
+    notices = Notices()
     for index, name in enumerate(("n1", "n2", "n1", "n2")):
         node.meet(process(name), Introduction(members=born("n1", "n2"), members_index=5), 1.0 + index)
         notices.log_new_notices(node, endpoint("n3"), 1.0 + index)
@@ -457,7 +459,7 @@ def test_member_remembers_only_the_newest_strangers() -> None:
         stranger = Process(name=f"n{number}", incarnation=1)
         met.record_introduction(ReceivedIntroduction(process=stranger, introduction=FRESH, source="", at=0.0))
     names = [found.process.name for found in met.newest(0.0)]
-    assert names == ["n2", *(f"n{number}" for number in range(100 - MOST_STRANGERS, 100))]
+    assert names == ["n2", *(f"n{number}" for number in range(100 - MAX_STRANGERS, 100))]
 
 
 def member(name: str) -> Node:

@@ -14,7 +14,7 @@ from kubevip.testing import free_port
 from kubevip_election_raft._consensus.values.messages import MoveResponse
 from kubevip_election_raft._wire import notes as carrier
 from kubevip_election_raft._wire.codec import Decoder, FrameError, Hello
-from kubevip_election_raft._wire.note_frames import MOST_TOPICS, SIGN_OF_LIFE, NoteDecoder, encode_changes
+from kubevip_election_raft._wire.note_frames import MAX_TOPICS, SIGN_OF_LIFE, NoteDecoder, encode_changes
 
 pytestmark = pytest.mark.anyio
 
@@ -38,7 +38,8 @@ def records(count):
 
 async def test_notes_follow_their_writer_and_outlive_it(port):
     one, two, three = (member(name, port) for name in NAMES)
-    first, second = records(2000), records(10)
+    first = records(2000)
+    second = records(10)
     async with two.running():
         async with one.running():
             one.notes.write("a", first)
@@ -62,7 +63,8 @@ async def test_notes_follow_their_writer_and_outlive_it(port):
 
 
 async def test_guests_exchange_notes_without_a_link(port):
-    one, two = member("n1", port), member("n2", port)
+    one = member("n1", port)
+    two = member("n2", port)
     for peer in (one, two):
         peer.transport.set_peers({})
     async with one.running(), two.running():
@@ -71,7 +73,8 @@ async def test_guests_exchange_notes_without_a_link(port):
 
 
 async def test_member_that_reads_no_notes_delays_no_message(port, monkeypatch):
-    one, two = member("n1", port), member("n2", port)
+    one = member("n1", port)
+    two = member("n2", port)
     monkeypatch.setattr(two.transport.notes, "_read", lambda *_: sleep(600))
     async with one.running(), two.running():
         one.notes.write("a", records(Notes.MOST_RECORDS))
@@ -121,7 +124,8 @@ async def test_certificate_decides_whose_notes_these_are(port):
 
 
 def test_decoder_takes_frames_in_any_pieces():
-    written, decoder = records(1200), NoteDecoder()
+    written = records(1200)
+    decoder = NoteDecoder()
     data = SIGN_OF_LIFE + b"".join(encode_changes("a", written | {bytes(65)}, is_added=True))
     for at in range(0, len(data), 777):
         decoder.feed(data[at : at + 777])
@@ -135,7 +139,7 @@ def test_decoder_takes_frames_in_any_pieces():
         lambda: [b"\0\3\1\5a"],
         lambda: [b"\0\x45\1\1a\x41" + bytes(65)],
         lambda: encode_changes("a", records(Notes.MOST_RECORDS + 1), is_added=True),
-        lambda: [it for topic in range(MOST_TOPICS + 1) for it in encode_changes(str(topic), [b"x"], is_added=True)],
+        lambda: [it for topic in range(MAX_TOPICS + 1) for it in encode_changes(str(topic), [b"x"], is_added=True)],
     ],
     ids=["empty", "cut", "long", "records", "topics"],
 )

@@ -21,7 +21,7 @@ from kubevip.testing import make_host
 from kubevip_election_raft._config import Profile, TimingConfig
 from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._machine import pace
+from kubevip_election_raft._machine import calibration
 from kubevip_election_raft.plugin import RAFT
 
 from .members import Stand, config, host
@@ -126,7 +126,8 @@ async def test_status_counts_how_long_renewals_take(tmp_path: Path) -> None:
 
 @pytest.mark.process
 async def test_status_tells_which_configuration_each_member_runs(tmp_path: Path) -> None:
-    settings, digests = config(3), {"n1": "5f0c1a9e", "n2": "5f0c1a9e", "n3": "9b77e310"}
+    settings = config(3)
+    digests = {"n1": "5f0c1a9e", "n2": "5f0c1a9e", "n3": "9b77e310"}
     async with AsyncExitStack() as stack:
         for name, digest in digests.items():
             own = evolve(host(tmp_path, name), config_digest=lambda digest=digest: digest)
@@ -203,11 +204,11 @@ async def test_fast_is_refused_where_the_machine_cannot_keep_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = config(1, timing=Profile.FAST)
-    monkeypatch.setattr(pace, "clock_getres", lambda clock: 0.010)
+    monkeypatch.setattr(calibration, "clock_getres", lambda clock: 0.010)
     with pytest.raises(NotPermittedError, match="tick is 10 ms"):
         async with RAFT.open(settings, host(tmp_path, "n1")):
             pass
-    monkeypatch.setattr(pace, "clock_getres", lambda clock: 0.004)
+    monkeypatch.setattr(calibration, "clock_getres", lambda clock: 0.004)
     with pytest.raises(NotPermittedError, match="CAP_SYS_NICE"):
         async with RAFT.open(settings, make_host(tmp_path)):
             pass

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED
-from kubevip_election_raft._machine import pace
-from kubevip_election_raft._machine.pace import Pace, measure_late_seconds, measure_pace
+from kubevip_election_raft._machine import calibration
+from kubevip_election_raft._machine.calibration import Calibration, measure_late_seconds, measure_machine
 
 if TYPE_CHECKING:
     from kubevip_election_raft._disk.storage import Storage
@@ -39,7 +39,7 @@ def late(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     async def measure() -> float:
         return figures.pop(0)
 
-    monkeypatch.setattr(pace, "measure_late_seconds", measure)
+    monkeypatch.setattr(calibration, "measure_late_seconds", measure)
     return figures
 
 
@@ -48,17 +48,17 @@ def disk(*seconds: float) -> Storage:
 
 
 async def test_good_machine_is_measured_once_and_nothing_is_said() -> None:
-    assert await measure_pace(DEFAULT, disk(0.001)) == Pace(timing=DEFAULT)
+    assert await measure_machine(DEFAULT, disk(0.001)) == Calibration(timing=DEFAULT)
 
 
 async def test_disk_that_looks_slow_once_is_not_taken_for_slow() -> None:
-    assert await measure_pace(DEFAULT, disk(0.2, 0.1, 0.002)) == Pace(timing=DEFAULT)
+    assert await measure_machine(DEFAULT, disk(0.2, 0.1, 0.002)) == Calibration(timing=DEFAULT)
 
 
 async def test_slow_disk_gets_a_promise_of_four_syncs_and_it_is_said() -> None:
-    pace = await measure_pace(DEFAULT, disk(0.2, 0.1, 0.15))
-    assert pace.timing.promise_seconds == pytest.approx(0.4)
-    (warning,) = pace.warnings
+    result = await measure_machine(DEFAULT, disk(0.2, 0.1, 0.15))
+    assert result.timing.promise_seconds == pytest.approx(0.4)
+    (warning,) = result.warnings
     assert "a sync takes 100 ms, so the promise is 400 ms instead of 180" in warning
 
 
@@ -70,14 +70,14 @@ async def test_timers_that_are_late_for_the_time_spans_are_said(
     late: list[float], timing: Any, seconds: float, is_said: bool
 ) -> None:
     late[:] = [seconds, 0.9, seconds]
-    pace = await measure_pace(timing, disk(0.001))
-    assert pace.timing == timing
-    assert any("wakes up as much as" in warning for warning in pace.warnings) == is_said
+    result = await measure_machine(timing, disk(0.001))
+    assert result.timing == timing
+    assert any("wakes up as much as" in warning for warning in result.warnings) == is_said
 
 
 async def test_timer_that_was_late_once_is_not_taken_for_late(late: list[float]) -> None:
     late[:] = [0.9, 0.001]
-    assert await measure_pace(DEFAULT, disk(0.001)) == Pace(timing=DEFAULT)
+    assert await measure_machine(DEFAULT, disk(0.001)) == Calibration(timing=DEFAULT)
 
 
 async def test_lateness_is_what_a_sleep_takes_too_long() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
-from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART
+from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_BATCH
 
 NAMES = ("n1", "n2", "n3")
 
@@ -30,7 +30,7 @@ def test_group_is_placed_at_once_when_all_are_candidates() -> None:
     assert decide(placer(), stands(*NAMES), 1.0) == ["n1"]
     waits = placer()
     assert decide(waits, stands("n1", "n2"), 1.0) == []
-    assert waits.look_at == 1.05
+    assert waits.review_at == 1.05
     assert decide(waits, stands("n1", "n2"), 1.05) == ["n1"]
 
 
@@ -39,7 +39,7 @@ def test_new_group_waits_briefly_for_a_preferred_member() -> None:
         waits = placer()
         there = stands("n1", "n2", prefer=prefer)
         assert decide(waits, there, 1.0) == decide(waits, there, 1.4) == []
-        assert waits.look_at == 1.5
+        assert waits.review_at == 1.5
         assert decide(waits, there | stands("n3", prefer=prefer), 1.4) == ["n3"]
     never = placer()
     assert decide(never, stands("n1", "n2", prefer=("n3",)), 1.0) == []
@@ -50,7 +50,7 @@ def test_new_group_waits_for_no_less_preferred_member() -> None:
     for prefer in (("n1", "n3"), ("n9",), ("n2",)):
         waits = placer()
         assert decide(waits, stands("n1", "n2", prefer=prefer), 1.0) == []
-        assert waits.look_at == 1.05
+        assert waits.review_at == 1.05
 
 
 def test_many_new_groups_wait_longer_for_a_slow_member() -> None:
@@ -58,5 +58,5 @@ def test_many_new_groups_wait_longer_for_a_slow_member() -> None:
     there = {name: LiveMember.of(Process(name=name, incarnation=1), offers) for name in NAMES}
     waits = placer()
     assert decide(waits, {"n1": there["n1"]}, 1.0) == decide(waits, {"n1": there["n1"]}, 1.3) == []
-    assert waits.look_at < 1.4
-    assert decide(waits, there, 1.3).count("n3") == NEW_GROUPS_PER_PART // 3
+    assert waits.review_at < 1.4
+    assert decide(waits, there, 1.3).count("n3") == NEW_GROUPS_PER_BATCH // 3

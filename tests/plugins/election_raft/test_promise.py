@@ -14,13 +14,14 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import Grant, HardState, Placement, Process, Snapshot
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
-from kubevip_election_raft._consensus.values.ready import Takeover
+from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, Timing
 
-A1, A2 = Process(name="a", incarnation=1), Process(name="a", incarnation=2)
+A1 = Process(name="a", incarnation=1)
+A2 = Process(name="a", incarnation=2)
 B1 = Process(name="b", incarnation=1)
 P = 0.18
-TAKEOVER = Takeover(why="first", silent_since=None, stood_at=0.0)
+TAKEOVER = Failover(why="first", silent_since=None, stood_at=0.0)
 
 
 def grant(index: int) -> Grant:
@@ -426,10 +427,11 @@ def test_voter_frees_only_the_released_groups_of_a_promise() -> None:
 
 @pytest.mark.parametrize("is_asked_for", [True, False])
 def test_voter_prolongs_no_group_that_has_gone_elsewhere(is_asked_for: bool) -> None:
-    promises, claims = Promises(silent_until=-math.inf), ask(1, groups=("x", "y")).claims
+    promises = Promises(silent_until=-math.inf)
+    claims = ask(1, groups=("x", "y")).claims
     promises.ask(A1, PromiseRequest(round=1, seconds=P, claims=claims), {}, 0.0)
     if is_asked_for:
-        promises.judge_again(["y"])
+        promises.require_evaluation(["y"])
     request = PromiseRequest(round=2, seconds=P, claims=claims if is_asked_for else claims[:1])
     promises.ask(A1, request, {"y": Placement(process=B1, grant=grant(2))}, 0.1)
     assert [promises.holder(group, now) for now in (0.17, 0.19) for group in "xy"] == [A1, A1, A1, None]

@@ -28,13 +28,16 @@ class Machine:
     """Runs a member as the core does: its election is opened again when it has put its state aside."""
 
     def __init__(self, directory, name, settings):
-        self.directory, self.name, self.settings = directory, name, settings
+        self.directory = directory
+        self.name = name
+        self.settings = settings
         self.election = self.stand = None
         self.incarnation = 10
         self._rng = Random(str(directory))
 
     async def run(self, task_status):
-        self._scope, self._ended = CancelScope(), Event()
+        self._scope = CancelScope()
+        self._ended = Event()
         self.incarnation += 1
         self.directory.mkdir(exist_ok=True)
         task_status.started()
@@ -50,7 +53,8 @@ class Machine:
     async def _open(self):
         own = host(self.directory, self.name, rng=self._rng, incarnation=self.incarnation)
         async with RAFT.open(self.settings, own) as election:
-            self.election, self.stand = election, Stand()
+            self.election = election
+            self.stand = Stand()
             self.stand.grace_seconds = 0.0
             await self.stand.run(election)
 

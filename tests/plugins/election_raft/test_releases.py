@@ -17,7 +17,8 @@ def anyio_backend(virtual_time):
 
 @pytest.mark.parametrize("stuck", [0, 1, 40])
 async def test_stuck_withdrawals_hold_up_no_other_group(stuck: int) -> None:
-    groups, steps = [f"g{number}" for number in range(500)], []
+    groups = [f"g{number}" for number in range(500)]
+    steps = []
     node = SimpleNamespace(release_leaving=lambda groups, now: steps.append(groups))
 
     async def wait_until_withdrawn(group: str) -> None:

@@ -14,7 +14,8 @@ from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError
 
 
 def test_decoder_checks_the_round_of_a_repeated_message():
-    envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1)), Decoder()
+    envelope = Envelope(cluster="c", sender=Process(name="n1", incarnation=1))
+    decoder = Decoder()
     first = AppendResponse(term=3, round=1, matched=7)
     frames = decoder.feed(envelope.enclose(first) + envelope.enclose_changes(first, evolve(first, round=2)))
     assert [frame.message for frame in frames] == [first, evolve(first, round=2)]
@@ -42,7 +43,8 @@ def test_holder_takes_over_at_once_and_renews_in_step(holder, interval):
 
 
 def test_followers_ask_with_their_answer_to_the_heartbeat():
-    group, said = Group(groups=("a", "b", "c")), []
+    group = Group(groups=("a", "b", "c"))
+    said = []
     group.advance(1.0)
     group["n1"].raft.leader.beat_at += 0.013
     group.advance(0.2)

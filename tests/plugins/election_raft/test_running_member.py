@@ -31,8 +31,11 @@ class Members:
     """Members that stand for one group each, with the handlers and the drained backends of their hosts."""
 
     def __init__(self, folder, settings):
-        self.folder, self.config = folder, settings
-        self.elections, self.stands, self.reconfigure = {}, {}, {}
+        self.folder = folder
+        self.config = settings
+        self.elections = {}
+        self.stands = {}
+        self.reconfigure = {}
         self.drained = {member.name: DrainedBackends() for member in settings.members}
 
     @asynccontextmanager
@@ -68,7 +71,8 @@ def with_members(settings, *numbers):
 async def test_holder_keeps_its_group_when_members_and_timing_change(tmp_path) -> None:
     async with Members(tmp_path, config(3, timing=CALM)).running() as members:
         holder = members.holder
-        election, terms = members.elections[holder], members.stands[holder].terms
+        election = members.elections[holder]
+        terms = members.stands[holder].terms
         await election.request("add", {"name": "n4", "address": "127.0.0.4", "port": members.config.port})
         assert "n4 is a member, but not in the file" in str(election.status()["warnings"])
         timing = TimingConfig(heartbeat=Duration(0.1), promise=Duration(1.3))
@@ -135,7 +139,8 @@ async def test_holder_knows_when_no_other_member_could_take_over(tmp_path) -> No
 
 @pytest.mark.process
 async def test_members_pass_on_a_thousand_drained_backends(tmp_path) -> None:
-    members, names = Members(tmp_path, config(3)), {f"10.0.{it // 250}.{it % 250}:80" for it in range(1000)}
+    members = Members(tmp_path, config(3))
+    names = {f"10.0.{it // 250}.{it % 250}:80" for it in range(1000)}
     members.drained["n1"].change(names, is_drained=True)  # before the others are there
     async with members.running():
         await until(lambda: all(it.names == names for it in members.drained.values()))

@@ -63,10 +63,10 @@ def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
         group.advance(P + DEFAULT.jitter_seconds)
         assert group.leaders == group.holders == ["n2"]
         assert group["n2"].raft.term == 2
-        takeover = group["n2"].state.holdings["g"].takeover
-        assert takeover.why == "n1 is silent"
-        assert takeover.silent_since is not None
-        assert takeover.silent_since <= takeover.stood_at <= group.now
+        failover = group["n2"].state.holdings["g"].failover
+        assert failover.why == "n1 is silent"
+        assert failover.silent_since is not None
+        assert failover.silent_since <= failover.stood_at <= group.now
 
 
 def test_group_of_five_survives_the_loss_of_two_leaders() -> None:
@@ -176,7 +176,7 @@ def test_move_takes_no_time_but_that_of_its_messages() -> None:
     group.do("n1", lambda node, now: node.tick(now))
     group.stabilize()
     assert (group.holders, group.leaders) == (["n3"], ["n1"])
-    assert group["n3"].state.holdings["g"].takeover.why == "moved"
+    assert group["n3"].state.holdings["g"].failover.why == "moved"
 
 
 def test_leaving_holder_keeps_a_group_that_nobody_takes() -> None:
@@ -211,7 +211,7 @@ def test_preferred_member_gets_its_group_back_after_a_while() -> None:
     assert group.holders == ["n2"]
     group.advance(0.3)
     assert group.holders == ["n3"]
-    assert group["n3"].state.holdings["g"].takeover.why == "preferred"
+    assert group["n3"].state.holdings["g"].failover.why == "preferred"
 
 
 def test_witness_leads_when_it_alone_has_the_whole_log() -> None:

@@ -171,7 +171,8 @@ def _seconds(span: str) -> float:
 
 def replay(text: str) -> str:
     """Return the script with the actual traces."""
-    session, blocks = Session(), list[str]()
+    session = Session()
+    blocks = list[str]()
     for block in text.strip().split("\n\n"):
         lines = block.splitlines()
         comments = [line for line in lines if line.startswith("#")]

@@ -19,7 +19,7 @@ from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise import holder_side
-from kubevip_election_raft._consensus.promise.voter_side import Answer, Promises
+from kubevip_election_raft._consensus.promise.voter_side import AddressedResponse, Promises
 from kubevip_election_raft._consensus.state.introductions import Introductions
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, MemberRecord, Placement, Process
 from kubevip_election_raft._consensus.values.messages import (
@@ -31,7 +31,7 @@ from kubevip_election_raft._consensus.values.messages import (
     PromiseResponse,
     TimeoutNow,
 )
-from kubevip_election_raft._consensus.values.ready import Ready, Role, Takeover
+from kubevip_election_raft._consensus.values.ready import Failover, Ready, Role
 
 from .simulator import ViolationError, World, failures, main
 from .weather import Machine, Weather, draw_weather
@@ -130,13 +130,14 @@ def forgets_long_promises_before_they_are_over(node: Node) -> None:
 
 def forgets_the_length_of_what_waits(node: Node) -> None:
     """As if nothing were promised that was asked for while it kept silent after its start."""
-    voter, promise = node.voter, node.voter.promise
+    voter = node.voter
+    promise = node.voter.promise
     voter.promises.__class__ = _Forgetful
 
     def without_settling_later(*arguments):
-        before = voter.settles_at, dict(voter._long_ones)
+        before = voter.settles_at, dict(voter._long_promise_ends)
         response = promise(*arguments)
-        voter.settles_at, voter._long_ones = before
+        voter.settles_at, voter._long_promise_ends = before
         return response
 
     voter.promise = without_settling_later
@@ -215,7 +216,7 @@ def lets_anybody_release(node: Node) -> None:
 
     def anybody(
         process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
-    ) -> list[Answer]:
+    ) -> list[AddressedResponse]:
         for claim in claims:
             if (given := promises._given.get(claim.group)) is not None:
                 promises._given[claim.group] = evolve(given, to=process, grant=claim.grant)
@@ -231,7 +232,7 @@ def lets_an_old_release_count(node: Node) -> None:
 
     def any_grant(
         process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
-    ) -> list[Answer]:
+    ) -> list[AddressedResponse]:
         for claim in claims:
             given = promises._given.get(claim.group)
             if given is not None and given.to == process:
@@ -246,10 +247,10 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
     holder = node.leases.holder
     place = holder.place
 
-    def with_any_round(groups: list[str], grant: Grant, takeover: Takeover, *, is_committed: bool, now: float) -> None:
+    def with_any_round(groups: list[str], grant: Grant, failover: Failover, *, is_committed: bool, now: float) -> None:
         with holder.batch(now):
-            place(groups, grant, takeover, is_committed=is_committed, now=now)
-            for lot in holder._lots.select(groups):
+            place(groups, grant, failover, is_committed=is_committed, now=now)
+            for lot in holder._claim_sets.select(groups):
                 if not lot.is_leaving:
                     lot.first_round = 0
 
@@ -261,7 +262,9 @@ def releases_what_is_still_up(node: Node) -> None:
     withdraw = node.leases.holder.withdraw
 
     def hasty(groups: list[str], now: float) -> tuple[Claim, ...]:
-        agreed = [group for lot in node.leases.holder._lots.select(groups) if lot.is_committed for group in lot.claims]
+        agreed = [
+            group for lot in node.leases.holder._claim_sets.select(groups) if lot.is_committed for group in lot.claims
+        ]
         return withdraw(agreed, now) + node.leases.holder.release(agreed, now)
 
     node.leases.holder.withdraw = hasty
@@ -271,7 +274,7 @@ def believes_a_goodbye_for_every_run(node: Node) -> None:
     promises = node.voter.promises
     end_promises_to = promises.end_promises_to
 
-    def any_run(process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
+    def any_run(process: Process, agreed: Mapping[str, Placement], now: float) -> list[AddressedResponse]:
         for group, given in promises._given.items():
             if given.to.name == process.name:
                 promises._given[group] = evolve(given, to=process)
@@ -281,7 +284,7 @@ def believes_a_goodbye_for_every_run(node: Node) -> None:
 
 
 def votes_for_a_log_that_lacks_entries(node: Node) -> None:
-    node.raft.log.is_behind = lambda index, term: True
+    node.raft.log.is_not_ahead_of = lambda index, term: True
 
 
 def appends_without_looking_at_what_is_before(node: Node) -> None:
@@ -295,7 +298,7 @@ def appends_without_looking_at_what_is_before(node: Node) -> None:
 
 
 def stands_without_a_pre_vote(node: Node) -> None:
-    node.raft._stand = node.raft._start_election
+    node.raft._start_pre_vote = node.raft._start_election
 
 
 def stands_when_a_leader_of_long_ago_says_so(node: Node) -> None:
@@ -377,7 +380,7 @@ def founds_a_group_without_asking(node: Node) -> None:
 
 def stands_only_for_what_it_can_hold(node: Node) -> None:
     """As if a witness never led, not even when it alone is left with all that was agreed."""
-    stand = node.raft._stand
+    stand = node.raft._start_pre_vote
 
     def hold_back(now: float) -> None:
         if node.raft.timer.is_candidate:
@@ -385,7 +388,7 @@ def stands_only_for_what_it_can_hold(node: Node) -> None:
         else:
             node.raft.timer.wait(now)
 
-    node.raft._stand = hold_back
+    node.raft._start_pre_vote = hold_back
 
 
 #: The disk of one of three is lost before all know all: only that it asks keeps it from voting twice.

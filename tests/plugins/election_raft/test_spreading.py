@@ -19,12 +19,15 @@ def stand(name: str, fitness: dict[str, int], heavy: str = "") -> LiveMember:
 
 def spread(placer: Placer, *stands: LiveMember, seconds: float = 60.0) -> None:
     """Let a leader spread the groups for a while."""
-    spreader, by_name, now, index = Spreader(), {it.process.name: it for it in stands}, 0.0, 1
+    spreader = Spreader()
+    by_name = {it.process.name: it for it in stands}
+    now = 0.0
+    index = 1
     while now < seconds:
         for placed in spreader.decide(placer, by_name, now):
             index += 1
             placer.record_placement(Entry(term=1, index=index, command=Place(placed=(placed,))).placements)
-        now = max(now + 0.05, spreader.look_at)
+        now = max(now + 0.05, spreader.review_at)
 
 
 def held_by(first: LiveMember) -> Placer:
@@ -51,7 +54,8 @@ def test_thousand_groups_are_spread_over_fifty_members() -> None:
 def test_group_goes_only_where_all_of_it_can_be_held() -> None:
     """As with Services of the policy Local: to the members with endpoints."""
     first = stand("n1", {"a": 100, "b": 100, "c": 100, "d": 100})
-    second, third = stand("n2", {"a": 0, "b": 0, "c": 100, "d": 100}), stand("n3", dict.fromkeys("abcd", 0))
+    second = stand("n2", {"a": 0, "b": 0, "c": 100, "d": 100})
+    third = stand("n3", dict.fromkeys("abcd", 0))
     placer = held_by(first)
     spread(placer, first, second, third)
     assert placer.held == Counter(n1=2, n2=2)
@@ -74,7 +78,8 @@ def test_one_group_stays_where_it_is() -> None:
 
 def test_heavy_group_counts_for_several() -> None:
     groups = dict.fromkeys("abcd", 100)
-    first, second = stand("n1", groups, heavy="a"), stand("n2", groups, heavy="a")
+    first = stand("n1", groups, heavy="a")
+    second = stand("n2", groups, heavy="a")
     placer = held_by(first)
     spread(placer, first, second)
     assert {group: placer.wanted[group].process.name for group in groups} == {
@@ -89,8 +94,10 @@ def test_heavy_group_counts_for_several() -> None:
 def test_few_groups_of_others_move_no_held_group(others, was_drained, moves) -> None:
     """Each member has had its share. Then groups appear that only the first one can hold."""
     both = {"services": 100, "agent": 100}
-    first, second = stand("n1", both), stand("n2", both)
-    placer, spreader = held_by(stand("n1", {"services": 100})), Spreader()
+    first = stand("n1", both)
+    second = stand("n2", both)
+    placer = held_by(stand("n1", {"services": 100}))
+    spreader = Spreader()
 
     def place(group, member):
         placed = Placed(group=group, process=member.process)

@@ -42,7 +42,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             state=SimpleNamespace(leader=leader, term=7, role=role),
             timing=timing,
             leases=SimpleNamespace(holding_timing=timing, holder=timing),
-            guests=dict.fromkeys(guests),
+            non_voters=dict.fromkeys(guests),
             lost_disks=SimpleNamespace(list_reinstalled=list),
             overload=SimpleNamespace(is_active=is_slow, longest_seconds=0.1),
             outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),

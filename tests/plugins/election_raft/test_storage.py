@@ -119,7 +119,8 @@ def test_file_that_is_full_is_replaced_and_nothing_is_lost(storage: Storage, mon
 
 def test_save_changes_neither_the_size_nor_another_sector(used: Storage) -> None:
     """So the file system's journal has no part in a save, and earlier saves always stay whole."""
-    before, end = used.path.read_bytes(), end_of(used)
+    before = used.path.read_bytes()
+    end = end_of(used)
     used.save(THIRD)
     after = used.path.read_bytes()
     assert len(after) == len(before)
@@ -240,7 +241,9 @@ def test_crash_during_a_compaction_leaves_the_old_or_new_state(
 
 def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
     steps: list[str] = []
-    fsync, fdatasync, rename = os.fsync, os.fdatasync, os.rename
+    fsync = os.fsync
+    fdatasync = os.fdatasync
+    rename = os.rename
 
     def note_fsync(file: int) -> None:
         steps.append("folder" if os.path.isdir(f"/proc/self/fd/{file}") else "file")
@@ -265,7 +268,8 @@ def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypat
 @pytest.mark.computing
 def test_file_with_any_byte_changed_is_refused(used: Storage) -> None:
     """Scenario A 20: in any block, the last one as well, whose saving was reported."""
-    text, end = used.path.read_bytes(), end_of(used)
+    text = used.path.read_bytes()
+    end = end_of(used)
     for position in range(len(text[:end].rstrip(b"\0"))):
         if text[position] == 0:
             continue  # room between two blocks: below
@@ -320,9 +324,9 @@ def test_file_of_another_format_is_refused(storage: Storage, monkeypatch: pytest
     with pytest.raises(StorageError, match="has format 1; this version reads 2 and 3"):
         storage.load()
     storage.path.unlink()
-    show = storage_module._show
+    show = storage_module._encode_block
     with monkeypatch.context() as patch:
-        patch.setattr(storage_module, "_show", lambda block: show(evolve(block, format=4)))
+        patch.setattr(storage_module, "_encode_block", lambda block: show(evolve(block, format=4)))
         storage.save(FIRST)
     with pytest.raises(StorageError, match="has format 4; this version reads 2 and 3"):
         reopened(storage).load()
@@ -344,7 +348,8 @@ def test_disk_that_refuses_is_an_error_and_the_old_state_stays(used: Storage, mo
 
 def test_member_counts_only_on_state_that_the_disk_has(used: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a sync that failed, the kernel may show unwritten data; a loss of power then shows the truth."""
-    on_disk, fsync = used.path.read_bytes(), os.fsync
+    on_disk = used.path.read_bytes()
+    fsync = os.fsync
 
     def fail(file: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
@@ -380,7 +385,9 @@ def test_error_names_a_state_folder_that_cannot_be_used(tmp_path: Path, name: st
     else:
         (tmp_path / name).mkdir(parents=True)
     storage = Storage(tmp_path / "raft", cluster="rack-7", member="n1")
-    remedy = f"cannot use {tmp_path / name}: .*; {tmp_path / 'raft'} has to be a folder that this process may write to"
+    remedy = (
+        f"cannot use {tmp_path / name}: .*; {tmp_path / 'raft'} has to be a directory that this process may write to"
+    )
     with pytest.raises(ElectionError, match=remedy), storage.locked():
         pass
 

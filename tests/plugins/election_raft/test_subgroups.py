@@ -26,7 +26,9 @@ if TYPE_CHECKING:
 PARENT = "services"
 SUBGROUPS = tuple(f"{PARENT}+{number}" for number in range(6))
 #: A process runs a release without subgroups, or this release with the parent alone, or with the subgroups.
-OLD, WHOLE, SPLIT = "old", "whole", "split"
+OLD = "old"
+WHOLE = "whole"
+SPLIT = "split"
 
 CALM = Weather(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, disk=(0.001,))
 
@@ -84,7 +86,8 @@ class Fleet(World):
 
     def watch(self, seconds: float) -> float:
         """Let time pass; return the longest time for which any address had no holder."""
-        held_at, longest = dict.fromkeys(SUBGROUPS, self.now), 0.0
+        held_at = dict.fromkeys(SUBGROUPS, self.now)
+        longest = 0.0
         for _ in range(round(seconds / 0.01)):
             self.play(self.now + 0.01)
             held_at |= {it: self.now for it in SUBGROUPS if self.holder_of(it)}
@@ -163,7 +166,8 @@ def test_each_rule_prevents_two_holders(kind: str, broken: Any, monkeypatch: pyt
 
 
 def test_parent_is_offered_with_the_mean_fitness() -> None:
-    local, parts = Offer(group="local"), [Offer(group="a+1", fitness=0), Offer(group="a+2", fitness=25)]
+    local = Offer(group="local")
+    parts = [Offer(group="a+1", fitness=0), Offer(group="a+2", fitness=25)]
     parent = Offer(group="a", fitness=13)
     assert add_parents([local, *parts], may_split=True) == [local, *parts, parent]
     assert add_parents([local, *parts, evolve(parent, fitness=1)], may_split=False) == [local, parent]

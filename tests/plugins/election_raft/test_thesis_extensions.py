@@ -18,7 +18,7 @@ from kubevip_election_raft._consensus.values.messages import (
     PromiseRequest,
 )
 from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._consensus.values.sizes import MOST_COMMITTED_ENTRIES
+from kubevip_election_raft._consensus.values.sizes import MAX_COMMITTED_ENTRIES
 
 from .group import Group
 from .thesis import P, append, entry, free_group, lead
@@ -28,7 +28,7 @@ from .thesis import P, append, entry, free_group, lead
 
 def much(group: Group) -> None:
     """Let the leader n1 decide so much that a snapshot is made."""
-    for _ in range(MOST_COMMITTED_ENTRIES):
+    for _ in range(MAX_COMMITTED_ENTRIES):
         group["n1"].placing.propose(NoOp(), group.now)
     group.advance(1.0)
 
@@ -39,8 +39,8 @@ def test_5_1_log_that_has_become_long_is_replaced_by_its_state() -> None:
     much(group)
     for name in group.names:
         log = group[name].raft.log
-        assert log.snapshot.index >= MOST_COMMITTED_ENTRIES
-        assert len(log.between(0, 10**6)) < MOST_COMMITTED_ENTRIES
+        assert log.snapshot.index >= MAX_COMMITTED_ENTRIES
+        assert len(log.between(0, 10**6)) < MAX_COMMITTED_ENTRIES
         assert log.snapshot.state.placements["g"].process.name == "n1"
         assert group.members[name].disk.snapshot == log.snapshot
     assert group.holders == ["n1"]
@@ -62,7 +62,7 @@ def test_5_3_follower_that_is_behind_the_snapshot_gets_it_whole() -> None:
     group.take()
     group.advance(1.0)
     assert group["n3"].state.agreed == group["n1"].state.agreed
-    assert group.members["n3"].disk.snapshot.index >= MOST_COMMITTED_ENTRIES
+    assert group.members["n3"].disk.snapshot.index >= MAX_COMMITTED_ENTRIES
     assert group.holders == ["n1"]
 
 
@@ -188,7 +188,7 @@ def test_9_6_returning_follower_would_unseat_it_without_pre_vote() -> None:
     group.elect()
     group.cut_off("n3")
 
-    group["n3"].raft._stand = group["n3"].raft._start_election
+    group["n3"].raft._start_pre_vote = group["n3"].raft._start_election
     group.advance(2.0)
     assert group["n3"].raft.term > 1
     group.heal()

@@ -67,7 +67,10 @@ class Peer:
         versions: tuple[int, ...] = VERSIONS,
     ) -> None:
         self.endpoints = {n: Endpoint(address=ip_address(f"127.0.0.{i}"), port=port) for i, n in enumerate(NAMES, 1)}
-        self.name, self.received, self.lost = name, list[tuple[str, Payload]](), list[str]()
+        self.name = name
+        self.received = list[tuple[str, Payload]]()
+        self.lost = list[str]()
+        self.secret_hash = ""
         self.met = list[tuple[str, Introduction, str]]()
         self.identity = Identity(
             process=Process(name=name, incarnation=incarnation),
@@ -80,13 +83,39 @@ class Peer:
             self.identity,
             {n: endpoint for n, endpoint in self.endpoints.items() if n != name},
             keyring or Keyring(name, None),
-            receive=lambda sender, messages: self.received.extend((sender.name, message) for message in messages),
-            lost=self.lost.append,
+            self,
             clock=lambda: 0.0,
             rng=Random(1),
-            introduce=lambda _: Introduction(members=tuple(MemberRecord(name=n) for n in NAMES)),
-            met=lambda sender, introduction, source: self.met.append((sender.name, introduction, source)),
         )
+
+    # The methods of `TransportHandler`
+
+    def on_messages(self, sender, messages):
+        self.received.extend((sender.name, message) for message in messages)
+
+    def on_disconnected(self, peer):
+        self.lost.append(peer)
+
+    def on_introduction(self, sender, introduction, source):
+        self.met.append((sender.name, introduction, source))
+
+    def on_later_epoch(self, peer, epoch):
+        pass
+
+    def on_ping(self, peer, ping):
+        pass
+
+    def make_ping(self):
+        return Ping(secret_hash=self.secret_hash)
+
+    def introduce_to(self, peer):
+        return Introduction(members=tuple(MemberRecord(name=n) for n in NAMES))
+
+    def check_compatibility(self, introduction):
+        return ""
+
+    def has_other_disk(self, sender):
+        return False
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -106,7 +135,8 @@ def port() -> int:
 
 
 async def test_messages_arrive_in_order_in_both_directions(port: int) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     async with one.running(), two.running():
         await until(lambda: not one.problem("n2") and not two.problem("n1"))
         for number in range(100):
@@ -119,7 +149,8 @@ async def test_messages_arrive_in_order_in_both_directions(port: int) -> None:
 
 
 async def test_transport_sends_simultaneous_messages_in_one_write(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     writes: list[int] = []
 
     def write(connection: Connection, data: bytes, write: Any = Connection.write) -> bool:
@@ -132,7 +163,7 @@ async def test_transport_sends_simultaneous_messages_in_one_write(port: int, mon
         two.received += [(sender.name, message) for message in messages]
         two.transport.send_all((sender.name, answer) for answer in answers)
 
-    two.transport._receive = answer
+    two.on_messages = answer
     async with one.running(), two.running():
         await until(lambda: not one.problem("n2") and not two.problem("n1"))
         monkeypatch.setattr(Connection, "write", write)
@@ -151,7 +182,8 @@ async def test_members_speak_the_newest_version_that_both_know(
     port: int, monkeypatch: pytest.MonkeyPatch, ours: tuple[int, ...], theirs: tuple[int, ...], spoken: int
 ) -> None:
     """Scenario 22."""
-    one, two = Peer("n1", port, versions=ours), Peer("n2", port, versions=theirs)
+    one = Peer("n1", port, versions=ours)
+    two = Peer("n2", port, versions=theirs)
     writes: list[bytes] = []
 
     def write(connection: Connection, data: bytes, write: Any = Connection.write) -> bool:
@@ -174,7 +206,8 @@ async def test_members_without_a_common_version_do_not_hear_each_other(
 ) -> None:
     """Scenario 22."""
     caplog.set_level(logging.INFO, logger="kubevip.raft")
-    one, two = Peer("n1", port, versions=(1,)), Peer("n2", port, versions=(2, 3))
+    one = Peer("n1", port, versions=(1,))
+    two = Peer("n2", port, versions=(2, 3))
     async with one.running(), two.running():
         await until(lambda: "protocol version 2; this member understands 1" in caplog.text)
         await until(lambda: "protocol version 1; this member understands 2 and 3" in caplog.text)
@@ -182,7 +215,8 @@ async def test_members_without_a_common_version_do_not_hear_each_other(
 
 
 async def test_connection_comes_from_the_members_own_address(port: int) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     async with one.running(), two.running():
         await until(lambda: not one.problem("n2"))
         connection = one.transport.links["n2"].connection
@@ -209,7 +243,8 @@ async def test_transport_reconnects_when_a_peer_returns(port: int) -> None:
 
 
 async def test_peer_that_comes_back_before_its_reset_was_read_is_heard(port: int) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     with socket.socket() as reset:  # as the kernel leaves a connection after a RST: shutdown(2) says ENOTCONN
         one.transport._incoming["n2"] = Connection(reset, PlainChannel())
         async with one.running(), two.running():
@@ -221,8 +256,10 @@ async def test_peer_that_comes_back_before_its_reset_was_read_is_heard(port: int
 async def test_transport_waits_when_descriptors_run_out(
     port: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
-    accept, left = socket.socket.accept, [3]
+    one = Peer("n1", port)
+    two = Peer("n2", port)
+    accept = socket.socket.accept
+    left = [3]
 
     def exhausted(listener: socket.socket) -> tuple[socket.socket, Any]:
         if left[0]:
@@ -239,7 +276,8 @@ async def test_transport_waits_when_descriptors_run_out(
 async def test_link_knows_why_it_has_no_connection(port: int) -> None:
     """Scenario A 16: another cluster, a member of another name, nobody."""
     one = Peer("n1", port)
-    other_cluster, impostor = Peer("n2", port, cluster="rack-8"), Peer("n2", port)
+    other_cluster = Peer("n2", port, cluster="rack-8")
+    impostor = Peer("n2", port)
     impostor.endpoints = one.endpoints | {"n2": one.endpoints["n3"]}  # listens where n3 should
     async with one.running(), other_cluster.running(), impostor.running():
         await until(lambda: one.problem("n2") == "wrong cluster")
@@ -307,7 +345,8 @@ async def test_stranger_is_told_why_it_is_not_heard(
     ],
 )
 async def test_noise_ends_a_connection_and_nothing_else(port: int, noise: bytes) -> None:
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     async with one.running(), two.running():
         assert await talk(port, noise) == b""
         await until(lambda: not two.problem("n1"))
@@ -323,10 +362,11 @@ async def test_transport_hangs_up_on_silent_strangers(port: int) -> None:
 
 async def test_strangers_that_say_nothing_do_not_keep_a_member_out(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 30.0)
-    one, two = Peer("n1", port), Peer("n2", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(one.running())
-        for _ in range(admission.MOST_STRANGERS):
+        for _ in range(admission.MAX_STRANGERS):
             stranger = await anyio.connect_tcp("127.0.0.1", port, local_host="127.0.0.9")
             await stack.enter_async_context(stranger)
         last = await stack.enter_async_context(await anyio.connect_tcp("127.0.0.1", port, local_host="127.0.0.9"))
@@ -360,7 +400,8 @@ async def test_error_names_an_address_or_port_that_cannot_be_used() -> None:
 
 
 def link_to_n2(connection: Connection | None = None, version: int = 1) -> Link:
-    endpoint, identity = Endpoint(address=ip_address("127.0.0.2"), port=1), Peer("n1", 1).transport._identity
+    endpoint = Endpoint(address=ip_address("127.0.0.2"), port=1)
+    identity = Peer("n1", 1).transport._identity
     return Link(name="n2", endpoint=endpoint, connection=connection, encode=identity.encode, version=version)
 
 
@@ -371,7 +412,8 @@ async def test_link_keeps_the_newest_of_what_a_peer_does_not_read(version: int) 
     with ours, theirs:
         ours.setblocking(False)
         connection = Connection(ours, PlainChannel())
-        link, sent = link_to_n2(connection, version), 0
+        link = link_to_n2(connection, version)
+        sent = 0
         while connection.is_clear:
             sent += 1
             link.send(MoveRequest(request=sent, group="g" * 200, to="n2"))
@@ -391,7 +433,9 @@ async def test_link_keeps_the_newest_of_what_a_peer_does_not_read(version: int) 
 
 
 async def test_peers_that_come_and_go_while_it_runs(port: int) -> None:
-    one, two, three = Peer("n1", port), Peer("n2", port), Peer("n3", port)
+    one = Peer("n1", port)
+    two = Peer("n2", port)
+    three = Peer("n3", port)
     async with one.running(), two.running(), three.running():
         await until(lambda: not (one.problem("n2") or one.problem("n3") or two.problem("n1") or three.problem("n1")))
         kept = one.transport.links["n2"].connection

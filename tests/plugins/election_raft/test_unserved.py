@@ -7,7 +7,7 @@ from kubevip import DrainedBackends
 from kubevip_election_raft._candidates import _cause_of
 from kubevip_election_raft._consensus.choices import watchdog
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.promise.readiness import EVIDENCE_SECONDS
+from kubevip_election_raft._consensus.promise.readiness import ANSWER_VALID_SECONDS
 from kubevip_election_raft._consensus.values.entries import Grant, Placement, Process
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.remedies import describe_lease_failures
@@ -68,7 +68,7 @@ def test_group_moves_on_when_its_member_gets_no_lease(cause):
     assert group.holders == []
     group.advance(FEW_SECONDS - 1.0)
     (holder,) = group.holders
-    reason = _cause_of(group[holder].state.holdings["g"].takeover, 0.0)
+    reason = _cause_of(group[holder].state.holdings["g"].failover, 0.0)
     assert (reason.why, reason.kind) == ("n2 did not get the lease", "unserved")
     (notice,) = describe_lease_failures(group["n1"])
     assert notice.startswith("n2 did not get the lease of a group")
@@ -134,11 +134,12 @@ def test_member_may_wait_for_a_long_promise_to_another():
 def test_probation_doubles_when_the_member_fails_again():
     process = Process(name="n2", incarnation=1)
     dog = watchdog.Watchdog(0.0)
-    now, lengths = 0.0, []
+    now = 0.0
+    lengths = []
     for index in range(8):
         unserved = {"g": Placement(process=process, grant=Grant(term=1, index=index))}
         dog.review(unserved, 0.18, now)
-        dog.review(unserved, 0.18, now + watchdog.PATIENCE_SECONDS)
+        dog.review(unserved, 0.18, now + watchdog.TIMEOUT_SECONDS)
         lengths.append(dog.on_probation[process].seconds)
         now = dog.on_probation[process].ends_at
     assert lengths == [10, 20, 40, 80, 160, 320, 600, 600]
@@ -158,7 +159,7 @@ def test_member_is_no_spare_when_no_quorum_answers_it(cause):
     run_trials(group, 1)
     assert without_spare() == []
     cause(group)
-    run_trials(group, EVIDENCE_SECONDS + 2)
+    run_trials(group, ANSWER_VALID_SECONDS + 2)
     assert without_spare() == ["g"]
     (notice,) = describe_lease_failures(group["n2"])
     assert notice.startswith("n2 cannot take over")
@@ -167,7 +168,7 @@ def test_member_is_no_spare_when_no_quorum_answers_it(cause):
 def test_leader_avoids_a_member_that_no_quorum_answers():
     group = five()
     reach_only_the_leader(group)
-    run_trials(group, EVIDENCE_SECONDS + 2)
+    run_trials(group, ANSWER_VALID_SECONDS + 2)
     assert group["n1"].move("g", "n2", group.now) == "n2 does not reach a quorum of the voters"
     group.offer("n1", 0)
     group.advance(0.1)
@@ -182,7 +183,7 @@ def test_leader_avoids_a_member_that_no_quorum_answers():
 def test_outage_of_the_quorum_counts_against_no_member():
     group = five()
     group.cut_off("n2")
-    run_trials(group, EVIDENCE_SECONDS + 2)
+    run_trials(group, ANSWER_VALID_SECONDS + 2)
     assert not group["n2"].roster.offers.lacks_quorum
 
 

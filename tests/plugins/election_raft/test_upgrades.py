@@ -82,7 +82,8 @@ async def test_refused_upgrade_keeps_promises_of_the_unfenced() -> None:
 
 
 def test_upgrades_break_no_invariant() -> None:
-    upgrades, broken = 0, list[str]()
+    upgrades = 0
+    broken = list[str]()
     for seed in range(SEEDS // 2):
         world = UpgradingWorld(seed)
         try:

@@ -85,7 +85,7 @@ class RecklessNode(Node):
     def __init__(self, **options: Any) -> None:  # Any: those of Node
         super().__init__(**options)
         self.voter.free_at = lambda name: -math.inf
-        self.raft._stand = self.raft._start_election
+        self.raft._start_pre_vote = self.raft._start_election
 
 
 @define(kw_only=True, eq=False)

@@ -1,4 +1,4 @@
-"""Reports the state of each group to its candidacy: who holds the group, and until when."""
+"""Reports to each candidacy which member holds its group, and until when."""
 
 from __future__ import annotations
 
@@ -14,15 +14,17 @@ from attrs import define, evolve
 
 from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
-from kubevip_election_raft._consensus.values.ready import Holding, SoftState, Takeover
-from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_TURN
+from kubevip_election_raft._consensus.values.ready import Failover, Holding, SoftState
+from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_ITERATION
 from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_netfilter.clock import Clock
 
-#: A takeover may be under way for so long, in which no member leads and each keeps its groups.
-LEADERLESS_SECONDS, LEADERLESS_PROMISES = 1.0, 3.0
+#: An election may take this long. Meanwhile there is no leader, but each member keeps its groups.
+LEADERLESS_SECONDS = 1.0
+LEADERLESS_PROMISES = 3.0
 
-#: By `Cause.kind`, how its reasons end. The log and the wire carry only the phrase, often after a member's name.
+#: For each `Cause.kind`, the endings of the reasons that belong to it. The log and the wire format carry only the text,
+#: often after a member's name, so these phrases must not change.
 _PHRASES = {
     "first": ("first",),
     "moved": ("moved",),
@@ -41,11 +43,11 @@ _PHRASES = {
 
 @define(kw_only=True, eq=False)
 class Candidate:
-    """A candidacy, and the last report to it.
+    """A candidacy, and the last report that it received. `own` is the name of this member.
 
-    `own` is the name of this member. The terms of the candidacy lie above `term`, the group's last one in this process.
-    Each is the index of the decision in the log; a group that is held anew under the same decision gets the next higher
-    one.
+    `term` is the last term that this process reported for the group, and each new term is higher. A term is normally
+    the index of the log entry that placed the group. If the group is held again under the same entry, the term is
+    increased by one.
     """
 
     candidacy: Candidacy
@@ -102,22 +104,28 @@ class Candidate:
             cause=_read_cause(placement.why) if placement is not None else None,
         )
         if following != self._following:
-            self._tenure, self._following = 0, following
+            self._tenure = 0
+            self._following = following
             self.candidacy.report(following)
 
     def note_held_group(self, group: str, valid_until: float) -> None:
-        """Note which of `groups` is held. A change between them ends the tenure in good order: no lease was lost."""
+        """Record which of `groups` is held.
+
+        A switch between parent and subgroup ends the tenure, but loses no lease.
+        """
         if self.is_leading and group != self._held_group:
             self._tenure = 0
             self.candidacy.report(Following(valid_until=valid_until))
         self._held_group = group
 
     def _report_leading(self, holding: Holding, offset: float, lease: Lease | None) -> None:
-        is_new, valid_until = holding.tenure != self._tenure, holding.until + offset
+        is_new = holding.tenure != self._tenure
+        valid_until = holding.until + offset
         if is_new:
-            self._tenure, self._following = holding.tenure, None
+            self._tenure = holding.tenure
+            self._following = None
             self.term = max(self.term + 1, holding.grant.index)
-            self._cause = _cause_of(holding.takeover, offset)
+            self._cause = _cause_of(holding.failover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
         reported_until = math.inf if follows_lease else holding.until
         leading = partial(
@@ -138,7 +146,8 @@ class Candidate:
 
     def offer(self) -> Offer:
         """Return this member's offer for the group; the same object while the offer is unchanged."""
-        placement, fitness = self.candidacy.placement, min(max(self.candidacy.fitness.value, 0), 100)
+        placement = self.candidacy.placement
+        fitness = min(max(self.candidacy.fitness.value, 0), 100)
         is_drained = self.candidacy.is_drained.value
         if self._offer is None or self._offer.fitness != fitness or self._offer.is_drained != is_drained:
             self._offer = Offer(
@@ -159,11 +168,11 @@ class Candidate:
             await sleep(max(0.0, seconds_left))
 
 
-@lru_cache(maxsize=1)  # groups of one takeover share their cause
-def _cause_of(takeover: Takeover, offset: float) -> Cause:
-    """Return the cause of a takeover in the time of the event loop, which is `offset` ahead of the node's clock."""
-    silent_since = None if takeover.silent_since is None else takeover.silent_since + offset
-    return evolve(_read_cause(takeover.why), silent_since=silent_since, stood_at=takeover.stood_at + offset)
+@lru_cache(maxsize=1)  # groups of one failover share their cause
+def _cause_of(failover: Failover, offset: float) -> Cause:
+    """Return the cause of a failover in the time of the event loop, which is `offset` ahead of the node's clock."""
+    silent_since = None if failover.silent_since is None else failover.silent_since + offset
+    return evolve(_read_cause(failover.why), silent_since=silent_since, stood_at=failover.stood_at + offset)
 
 
 @lru_cache(maxsize=16)
@@ -172,7 +181,7 @@ def _read_cause(why: str) -> Cause:
 
 
 class Candidates:
-    """Reports to the candidacies of the member `own` who holds their groups, and renews the lease that they share.
+    """Reports the holders of groups to the candidacies of the member `own`, and renews their shared lease.
 
     :param last_terms: by group, the last terms of this process; kept up to date.
     :param claim: called with each group before the report that this node leads it.
@@ -181,12 +190,15 @@ class Candidates:
     def __init__(
         self, own: str, state: SoftState, last_terms: dict[str, int], clock: Clock, claim: Callable[[str], None]
     ) -> None:
-        self._own, self._last_terms, self._clock, self._claim = own, last_terms, clock, claim
+        self._own = own
+        self._last_terms = last_terms
+        self._clock = clock
+        self._claim = claim
         self.by_group: dict[str, Candidate] = {}
         self._by_held_group: dict[str, dict[Candidate, None]] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
-        self._queue: dict[Candidate, None] = {}  # the candidacies whose reports wait for a later turn
+        self._queue: dict[Candidate, None] = {}  # candidacies whose reports wait for a later loop iteration
         self._has_queue = Event()
         self._state = state
         self._is_in_touch = False
@@ -198,7 +210,7 @@ class Candidates:
         while True:
             await self._has_queue.wait()
             self._has_queue = Event()
-            while some := [*islice(self._queue, REPORTS_PER_TURN)]:
+            while some := [*islice(self._queue, REPORTS_PER_ITERATION)]:
                 for candidate in some:
                     del self._queue[candidate]
                 self._report_now(some)
@@ -211,7 +223,7 @@ class Candidates:
         candidate = self.by_group[group] = Candidate(
             candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
         )
-        candidate.offer()  # made now, not for thousands in one turn
+        candidate.offer()  # create it now, to avoid creating thousands in one loop iteration
         for held in candidate.groups:
             self._by_held_group.setdefault(held, {})[candidate] = None
         if not candidacy.shares_lease:
@@ -242,17 +254,18 @@ class Candidates:
 
     def report_change(self, state: SoftState) -> None:
         """Pass on a state in which any group may have changed."""
-        before, self._state = self._state, state
+        before = self._state
+        self._state = state
         self._renew(state)
         self._report(self._affected(before, state), state)
 
     def set_contact(self, is_there: bool) -> None:
-        """Report to all candidacies whether this member is in touch with its group, and so knows their holders."""
+        """Report to all candidacies whether this member is in contact with a leader, and so knows the holders."""
         self._is_in_touch = is_there
         self._report(tuple(self.by_group.values()), self._state)
 
     def _affected(self, before: SoftState, state: SoftState) -> Sequence[Candidate]:
-        """Return the candidacies whose groups have changed, but for the end of their leases."""
+        """Return the candidacies whose groups have changed in more than the end of the lease."""
         pairs = (
             (before.holdings, state.holdings),
             (before.leaving, state.leaving),
@@ -279,11 +292,11 @@ class Candidates:
         return [*dict.fromkeys([candidate for group in groups for candidate in self.leading_by(group)])]
 
     def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
-        """Report to candidacies; to many of them over several turns, the groups that are held here first.
+        """Report to candidacies. Many reports are spread over several loop iterations, locally held groups first.
 
-        A late report of a new tenure or of another holder is safe. A candidacy that leads gets every report at once.
+        It is safe to report a new tenure or another holder late. A candidacy that leads gets every report at once.
         """
-        if len(candidates) <= REPORTS_PER_TURN:
+        if len(candidates) <= REPORTS_PER_ITERATION:
             self._report_now(candidates)
             return
         later = dict.fromkeys(candidate for candidate in candidates if not candidate.is_leading)
@@ -302,7 +315,8 @@ class Candidates:
                 continue
             holding = None
             for group in candidate.groups:
-                if (found := state.holdings.get(group)) is not None and found.until > now:
+                found = state.holdings.get(group)
+                if found is not None and found.until > now:
                     self._claim(group)
                     if holding is None:
                         holding = found

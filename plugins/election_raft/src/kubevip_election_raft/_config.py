@@ -14,10 +14,10 @@ from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXE
 if TYPE_CHECKING:
     from kubevip_election_raft._consensus.values.entries import MemberRecord
 
-#: The port that members listen on unless they say otherwise.
+#: The default port on which members listen.
 DEFAULT_PORT = Port(10000)
 
-#: Where the keys of a member are unless the configuration says otherwise.
+#: The default directory of a member's certificates.
 DEFAULT_PKI = Path("/etc/kubevip/pki")
 
 
@@ -27,7 +27,7 @@ def _check_name(_: object, __: object, value: str) -> None:
 
 
 #: Each decision waits for a majority, so more voters make it slower and hardly safer.
-MOST_VOTERS = 9
+MAX_VOTERS = 9
 
 
 def _check_cluster(_: object, __: object, value: str) -> None:
@@ -40,9 +40,9 @@ def _check_path(_: object, __: object, value: Path | None) -> None:
         raise ValueError(f"expected an absolute path, got {value}")
 
 
-def _check_most_voters(_: object, __: object, value: int) -> None:
-    if value % 2 == 0 or not 1 <= value <= MOST_VOTERS:
-        raise ValueError(f"expected an odd number from 1 to {MOST_VOTERS}, got {value}")
+def _check_max_voters(_: object, __: object, value: int) -> None:
+    if value % 2 == 0 or not 1 <= value <= MAX_VOTERS:
+        raise ValueError(f"expected an odd number from 1 to {MAX_VOTERS}, got {value}")
 
 
 @frozen(kw_only=True)
@@ -73,16 +73,16 @@ class TimingConfig:
     """A heartbeat and a promise that the operator chose."""
 
     heartbeat: Duration
-    """How often the leader speaks; at least 5 ms."""
+    """The interval between the leader's heartbeats; at least 5 ms."""
     promise: Duration
-    """For how long a voter promises; at least 3 heartbeats, at most 60 s. A node that is lost is replaced after it."""
+    """The length of a voter's promise; at least 3 heartbeats, at most 60 s. A lost node is replaced after this time."""
 
     def __attrs_post_init__(self) -> None:
-        self.timing  # noqa: B018  raises if the time spans do not fit
+        self.timing  # noqa: B018  raises if the two values do not fit
 
     @property
     def timing(self) -> Timing:
-        """The time spans that follow from the two."""
+        """The timing values that follow from the two."""
         return Timing(heartbeat_seconds=self.heartbeat, promise_seconds=self.promise)
 
 
@@ -91,42 +91,42 @@ _TIMINGS = {Profile.DEFAULT: DEFAULT, Profile.FAST: FAST, Profile.RELAXED: RELAX
 
 @frozen(kw_only=True)
 class RaftConfig:
-    """A raft group: the machines that elect one of themselves. The same on all of them but for `standFirst`."""
+    """A raft cluster: the machines that elect the holders. It is the same on all of them, except for `standFirst`."""
 
     members: tuple[MemberConfig, ...] = ()
-    """The voters, 1 or at least 3; an odd number is best. This machine is the one called like its node."""
+    """The voters, 1 or at least 3; an odd number is best. This machine is the entry with its node name."""
     join: IPAddress | None = None
-    """In the place of `members`: a virtual IP of the group. This machine asks there to be a member, and waits until its
-    holder answers. It never founds a group, unless it is the `first`."""
+    """Instead of `members`: a virtual IP of the cluster. This machine asks there to be a member, and waits until its
+    holder answers. It never bootstraps a cluster, unless it is the `first`."""
     first: bool = False
-    """With `join`: this machine founds the group if it has no state and no member answers there. On one only."""
+    """With `join`: bootstrap the cluster if this machine has no state and no member answers. Set on one machine."""
     address: IPAddress | None = None
     """With `join`: where this machine listens for the others; default: its address in the subnet of `join`."""
     ca_key: Path | None = field(default=None, validator=_check_path)
-    """With `join`: a private key that all machines of the group have and nobody else does; on a Kubernetes control
-    plane /etc/kubernetes/pki/ca.key. Each makes its keys by it, in its state directory; `pki` is not needed then."""
+    """With `join`: a secret private key that all machines of the cluster have; on a Kubernetes control plane,
+    /etc/kubernetes/pki/ca.key. Each machine derives its certificate from this key, so `pki` is not needed."""
     group_file: Path | None = field(default=None, validator=_check_path)
-    """In the place of `members` and `join`: a file by which another program says where members are, and where the key.
-    In a Kubernetes cluster the agent `k8s-group` does."""
-    most_voters: int = field(default=5, validator=_check_most_voters)
-    """With `join` or `groupFile`: so many members vote at most, an odd number; the others hold addresses, too.
+    """Instead of `members` and `join`: a file in which another program lists the nodes and names the shared key.
+    In a Kubernetes cluster the agent `k8s-group` writes it."""
+    most_voters: int = field(default=5, validator=_check_max_voters)
+    """With `join` or `groupFile`: the maximum number of voters, an odd number. Non-voters hold addresses, too.
 
-    Three bear the loss of one, five that of two. The leader's value counts.
+    Three voters tolerate the loss of one, and five the loss of two. The leader's value applies.
     """
     cluster: str = field(default="default", validator=_check_cluster)
-    """Name of the group; frames and state of a group of another name are refused."""
+    """Name of the cluster; frames and state of a cluster of another name are refused."""
     port: Port = DEFAULT_PORT
     """TCP port of members that name none."""
     timing: Profile | TimingConfig = Profile.DEFAULT
     """default: heartbeat 50 ms, promise 180 ms. fast: 10, 45 ms; needs SCHED_FIFO. relaxed: 250, 1,200 ms, for Wi-Fi
     and SD cards. Or {heartbeat: 50ms, promise: 180ms}."""
     pki: Path | None = field(default=None, validator=_check_path)
-    """The folder with this machine's ca.crt, tls.crt and tls.key; default: /etc/kubevip/pki. Members speak TLS 1.3 and
-    believe only in names that a CA of ca.crt has signed. `kubevip raft keys` makes them."""
+    """The directory with this machine's ca.crt, tls.crt and tls.key; default: /etc/kubevip/pki. Members use TLS 1.3,
+    and accept only certificates that a CA in ca.crt has signed. `kubevip raft keys` creates the files."""
     insecure: bool = False
-    """Speak plain TCP, without keys: anybody who reaches the port from a member's address can vote."""
+    """Use plain TCP, without TLS: anybody who reaches the port from a member's address can vote."""
     stand_first: bool = False
-    """Stand before the others when the group starts; nothing more: an existing leader stays."""
+    """Run for leader before the other members when the cluster starts. An existing leader is not affected."""
 
     def __attrs_post_init__(self) -> None:
         if self.insecure and self.pki is not None:
@@ -168,10 +168,12 @@ class RaftConfig:
             )
         if all(member.witness for member in self.members):
             raise ValueError("members: all are witnesses, which hold nothing: at least one has to hold")
-        if twice := sorted({name for name in names if names.count(name) > 1}):
+        twice = sorted({name for name in names if names.count(name) > 1})
+        if twice:
             raise ValueError(f"members: {', '.join(twice)} is there more than once; names are unique")
         endpoints = [(member.address, self.port_of(member)) for member in self.members]
-        if twice := sorted({str(address) for address, port in endpoints if endpoints.count((address, port)) > 1}):
+        twice = sorted({str(address) for address, port in endpoints if endpoints.count((address, port)) > 1})
+        if twice:
             raise ValueError(f"members: {', '.join(twice)} is the address of more than one member")
         if len({member.address.version for member in self.members}) > 1:
             raise ValueError("members: addresses of all members are of one family, IPv4 or IPv6")
@@ -199,23 +201,23 @@ class RaftConfig:
         if self.insecure or self.ca_key or self.group_file or len(self.members) == 1:
             return []
         return [
-            CertificateSource(file=self.pki_folder / "ca.crt", use="ca"),
-            CertificateSource(file=self.pki_folder / "tls.crt", use="server"),
+            CertificateSource(file=self.pki_directory / "ca.crt", use="ca"),
+            CertificateSource(file=self.pki_directory / "tls.crt", use="server"),
         ]
 
     @property
-    def pki_folder(self) -> Path:
-        """The folder with the keys of this machine."""
+    def pki_directory(self) -> Path:
+        """The directory with the keys of this machine."""
         return self.pki or DEFAULT_PKI
 
     @property
     def time_spans(self) -> Timing:
-        """The time spans that `timing` stands for."""
+        """The timing values that `timing` stands for."""
         return _TIMINGS[self.timing] if isinstance(self.timing, Profile) else self.timing.timing
 
 
 def is_live_change(old: RaftConfig, new: RaftConfig, node_name: str) -> bool:
-    """Return whether a running member can take `new`: only the timing, and entries of other members, differ."""
+    """Return whether a running member can apply `new`, because only the timing or other members' entries differ."""
     old_own, new_own = ([it for it in config.records if it.name == node_name] for config in (old, new))
     if old_own != new_own or bool(old.members) != bool(new.members):
         return False

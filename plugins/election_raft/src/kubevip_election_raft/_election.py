@@ -1,4 +1,4 @@
-"""The election that the core sees: any number of groups, each held by the member that the raft group agreed on."""
+"""The election as the core sees it: any number of groups, each held by the member that the cluster has chosen."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, OffersResponse, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import (
+    FAILOVER_SECONDS,
     FEW_STARTING_GROUPS,
     GATHER_SECONDS,
     MANY_GROUPS,
-    MOST_GROUPS,
+    MAX_GROUPS,
     OFFER_SECONDS_PER_GROUP,
-    TAKEOVER_SECONDS,
 )
 from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
-from kubevip_election_raft._leader_requests import Answer, LeaderRequests
+from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._releases import Releases
 from kubevip_netfilter.clock import Clock
@@ -49,18 +49,19 @@ LONGEST_NAME = 253
 
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
-MOVE_AWAY_ANSWER_SECONDS, MOVE_AWAY_SECONDS = 0.3, 0.8
-#: The leader moves many groups in parts, which takes longer.
+MOVE_AWAY_ANSWER_SECONDS = 0.3
+MOVE_AWAY_SECONDS = 0.8
+#: The extra time per group, because the leader moves many groups in batches.
 MOVE_AWAY_SECONDS_PER_GROUP = 0.0009
-#: How long it waits at most to pass its vote on: two changes of the voters and one of the leader, a promise apart.
+#: How long `relieve` waits to transfer the vote: two changes of the voters and one of the leader, a promise apart.
 VOTE_SECONDS = 3.2
 
-#: A leader that stops stays and votes until its successor leads, for so many promises at most.
+#: A stopping leader stays and votes until its successor leads, for at most this many promises.
 SUCCESSOR_PROMISES = 2
 
 
 class RaftElection:
-    """Stands for groups with one raft node. `run` runs as long as the election is open."""
+    """Runs the candidacies of all groups on one raft node. `run` runs as long as the election is open."""
 
     def __init__(
         self,
@@ -82,7 +83,7 @@ class RaftElection:
         """Put the parts together; nothing happens before `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
-        :param is_witness: vote only: this member offers to hold no group. The agreed role overrides this.
+        :param is_witness: vote only: this member offers to hold no group. The committed role overrides this.
         :param describe: returns further fields for `status`.
         :param explain: says why no holder is known.
         :param advise: names the remedy if the cluster has no quorum, or returns "".
@@ -90,12 +91,19 @@ class RaftElection:
         :param silent: returns the voters that do not answer.
         :param locate: asks at an address for a member, and returns its name; None where a file lists the members.
         :param before: the handover from the previous version of kubevip.
-        :param probe_seconds: for so long after the start, announcers probe every address before they claim it.
+        :param probe_seconds: for this long after the start, announcers probe every address before they claim it.
         """
-        self._silent, self._locate, self._handover_seconds = silent, locate, 0.0
-        self._secret, self._previous = secret, PreviousHoldings(None if before is None else before.member, clock)
-        self._driver, self._process, self._clock, self._describe = driver, driver.node.process, clock, describe
-        self._is_witness, self._explain = is_witness, explain
+        self._silent = silent
+        self._locate = locate
+        self._handover_seconds = 0.0
+        self._secret = secret
+        self._previous = PreviousHoldings(None if before is None else before.member, clock)
+        self._driver = driver
+        self._process = driver.node.process
+        self._clock = clock
+        self._describe = describe
+        self._is_witness = is_witness
+        self._explain = explain
         self._tasks: TaskGroup | None = None
         self._explained = -math.inf, ""  # until when an answer of `explain` is used again, and the answer
         self._marked: object = None
@@ -116,17 +124,17 @@ class RaftElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the disk ids of all voters and guests, which are drawn by chance; this one's first."""
+        """Return the random disk ids of all members, this member's first."""
         state = self._state.value
-        if (state.members, state.guests) != self._marked:  # asked for each announcement that is sent or heard
-            self._marked = state.members, state.guests
-            records = (*state.members, *state.guests.values())
+        if (state.members, state.non_voters) != self._marked:  # asked for each announcement that is sent or heard
+            self._marked = state.members, state.non_voters
+            records = (*state.members, *state.non_voters.values())
             others = (record.disk_id for record in records if record.name != self._process.name and record.disk_id)
             self._marks = tuple(f"{disk_id:x}" for disk_id in (self._process.disk_id, *others))
         return self._marks
 
     def why_nobody_leads(self, group: str) -> str:
-        """Say how many members are heard, if those are too few; or that no member asks this voter for `group`."""
+        """Return why `group` has no holder: too few members respond, or no member requests the group."""
         is_candidate = group in self._candidates.by_group
         is_one_of_many = len(self._candidates.by_group) > MANY_GROUPS or not is_candidate
         if not is_one_of_many or current_time() >= self._explained[0]:
@@ -159,7 +167,7 @@ class RaftElection:
             self._offers_changed.set()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
-        """Get promises of so many seconds for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
+        """Get promises of `seconds` for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
         refuse_if_needed(self._driver.node, self._silent())
 
         def ask_for(promise_seconds: float) -> float:
@@ -169,13 +177,13 @@ class RaftElection:
         return handing_over(self._driver, self._state, self._clock, self._secret(), seconds, ask_for)
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand for a group until cancelled; then give it back, and leadership with the last one.
+        """Offer to hold a group until cancelled. Then release it, and resign as leader if it was the last group.
 
-        :raises ElectionError: when this member stands for as many as it can already.
+        :raises ElectionError: when this member already has the maximum number of groups.
         """
-        if len(self._candidates.by_group) >= MOST_GROUPS and candidacy.group not in self._candidates.by_group:
+        if len(self._candidates.by_group) >= MAX_GROUPS and candidacy.group not in self._candidates.by_group:
             raise ElectionError(
-                f"group {candidacy.group!r} is refused: a member takes part in {MOST_GROUPS} groups at most. "
+                f"group {candidacy.group!r} is refused: a member takes part in {MAX_GROUPS} groups at most. "
                 "Let virtual IPs share a group"
             )
         try:
@@ -199,7 +207,7 @@ class RaftElection:
         offers = self._offers()
         promise_seconds = self._promise_seconds
 
-        def note_answer(received: Answer | None) -> None:
+        def note_answer(received: LeaderResponse | None) -> None:
             if isinstance(received, OffersResponse):
                 answer.set(received)
 
@@ -225,12 +233,12 @@ class RaftElection:
             self._tasks.start_soon(self._resign_soon)
 
     async def _wait_until_left(self, left: int, held: int) -> None:
-        """Return when only so many of the `held` groups are `left` here, or when the others have had their time."""
+        """Wait until only `left` of the `held` groups remain here, or until the time for moving them is up."""
         with move_on_after(max(MOVE_AWAY_SECONDS, MOVE_AWAY_SECONDS_PER_GROUP * held)):
             await self._state.wait_until(lambda it: len(it.holdings) <= left and self._count(it) <= left)
 
     async def _resign_soon(self) -> None:
-        await sleep(TAKEOVER_SECONDS)
+        await sleep(FAILOVER_SECONDS)
         self._driver.do(lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
 
     async def move(self, group: str, to: str) -> None:
@@ -238,7 +246,7 @@ class RaftElection:
 
         :raises ElectionError: when `to` is no member, cannot be reached, or does not hold it in time.
         """
-        members = (*self._driver.node.members, *self._driver.node.guests)
+        members = (*self._driver.node.members, *self._driver.node.non_voters)
         if to not in members:
             raise ElectionError(f"{to!r} is not a member (members: {', '.join(members)})")
         await self._leader_requests.move(group, to)
@@ -256,7 +264,8 @@ class RaftElection:
         """
         if verb == "list":
             return {"members": self._describe()["members"]}
-        name, members = str(args.get("name", "")), self._driver.node.members
+        name = str(args.get("name", ""))
+        members = self._driver.node.members
         try:
             match verb:
                 case "add":
@@ -316,16 +325,16 @@ class RaftElection:
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
         """Handle a batch of messages from a peer."""
         for message in messages:
-            if isinstance(message, Answer):
+            if isinstance(message, LeaderResponse):
                 self._leader_requests.handle_answer(message)
         self._driver.receive_messages(sender, messages)
 
     def met(self, sender: Process, introduction: Introduction, source: str) -> None:
-        """Pass the introduction of a member, or of a machine that wants to be one, to the node."""
+        """Pass the introduction of a member, or of a machine that wants to join, to the node."""
         self._driver.do(lambda node, now: node.meet(sender, introduction, now, source))
 
     def lost(self, peer: str) -> None:
-        """Pass the node the hint that a connection from or to a peer ended."""
+        """Tell the node that a connection from or to a peer has ended."""
         self._driver.do(lambda node, now: node.disconnected(peer, now))
 
     def _log(self, state: SoftState) -> None:
@@ -337,7 +346,7 @@ class RaftElection:
             case _:
                 logger.debug("%s term=%d", state.role.value, state.term)
 
-    # Standing and leaving
+    # Offering and releasing groups
 
     def _offers(self) -> tuple[Offer, ...]:
         known = next((record for record in self._driver.node.records if record.name == self._process.name), None)
@@ -380,7 +389,9 @@ class RaftElection:
             await sleep(OFFER_SECONDS_PER_GROUP * len(self._candidates.by_group))
 
     def _offer(self) -> None:
-        offers, is_leaving, seconds = self._offers(), self._is_leaving, self._promise_seconds
+        offers = self._offers()
+        is_leaving = self._is_leaving
+        seconds = self._promise_seconds
         self._driver.do(lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=seconds))
 
     async def _wait_until_withdrawn(self, group: str) -> None:
@@ -393,7 +404,7 @@ class RaftElection:
 
     async def _release(self, group: str) -> None:
         """Release the group of a candidacy that has ended; after the last one, resign as leader."""
-        if self._previous.may_be_up(group):  # then the promises of others end it
+        if self._previous.may_be_up(group):  # the promises must expire instead
             return
         await self._releases.release(group)
         parent = parent_of(group)
@@ -413,13 +424,13 @@ class RaftElection:
                 return
 
     def _count(self, state: SoftState) -> int:
-        """Return how many groups are held here, or are to be."""
+        """Return how many groups are placed here or are still leaving."""
         placed = sum(placement.process == self._process for placement in state.agreed.placements.values())
         return placed + len(state.leaving)
 
 
 def _alone(left: Sequence[str]) -> str:
-    """Return the warning for a group in which only `left` are members."""
+    """Return a warning if exactly two members are `left`, and "" otherwise."""
     if len(left) != 2:
         return ""
     return f". {' and '.join(left)} are left, and two cannot fail over: add a third member, or a witness"
@@ -430,7 +441,8 @@ def _record_of(name: str, args: Mapping[str, object]) -> MemberRecord:
 
     :raises ValueError: when it describes none.
     """
-    address, port = ip_address(str(args.get("address", ""))), args.get("port", DEFAULT_PORT)
+    address = ip_address(str(args.get("address", "")))
+    port = args.get("port", DEFAULT_PORT)
     if not name or not name.isprintable() or len(name) > LONGEST_NAME or " " in name:
         raise ValueError(f"expected a name without spaces, got {name[:80]!r}")
     if isinstance(port, bool) or not isinstance(port, int):

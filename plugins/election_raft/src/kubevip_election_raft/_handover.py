@@ -1,6 +1,7 @@
-"""Hands a member over to the next version of kubevip, which goes on as the same member, in the same process.
+"""Hands a member over to the next version of kubevip, which continues as the same member in the same process.
 
-The voters promise this node's groups for some seconds, and another member leads meanwhile: nobody misses this one.
+Before the upgrade, the member transfers leadership and gets promises that last several seconds. So the cluster does not
+notice the pause.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._serialization import parse, to_plain
 from kubevip_netfilter.clock import Clock
 
-#: How long another member may take to lead, and the voters to promise.
-LEADER_SECONDS, PROMISE_SECONDS = 1.0, 3.0
+#: How long to wait for a new leader, and for the long promises.
+LEADER_SECONDS = 1.0
+PROMISE_SECONDS = 3.0
 
-#: A node counts as fit again some seconds after it is: so long it counts as fit as before.
-READY_SECONDS, POLL_SECONDS = 5.0, 0.1
+#: After an upgrade a node needs a few seconds to report itself fit again. Until then its previous fitness applies.
+READY_SECONDS = 5.0
+POLL_SECONDS = 0.1
 
 
 @frozen(kw_only=True)
@@ -47,16 +50,18 @@ class PreviousMember:
 
 
 def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
-    """Refuse an upgrade during which other members would lose their addresses for want of this one's promises.
+    """Refuse an upgrade if other members would lose their leases without this member's promises.
 
     :param silent: the voters that do not answer.
     :raises ElectionError: naming a remedy.
     """
-    own, voters = node.process.name, len(node.members)
+    own = node.process.name
+    voters = len(node.members)
     if not node.roster.is_member or voters - len(silent) > voters // 2 + 1:
         return
     for group, placement in node.state.agreed.placements.items():
-        if (holder := placement.process.name) != own:  # also a silent one: it may only be late
+        holder = placement.process.name
+        if holder != own:  # also a silent one: it may only be late
             bring_back = f"bring back {', '.join(silent)}, or " if silent else ""
             raise ElectionError(
                 f"{holder} would lose group {group}, as there is no majority without {own}: "
@@ -73,10 +78,10 @@ async def handing_over(
     seconds: float,
     ask_for: Callable[[float], float],
 ) -> AsyncGenerator[Callable[[], Handover]]:
-    """Keep the held groups for `seconds` without this process, while the body runs.
+    """While the body runs, keep leases that let this process pause for `seconds` without losing its groups.
 
-    :param ask_for: notes how long promises are to be for the handover; returns how long they are to be, all in all.
-    :raises ElectionError: when the voters do not promise that in time.
+    :param ask_for: records the promise length for the handover, and returns the length to request overall.
+    :raises ElectionError: when the voters do not give such promises in time.
     """
 
     def lasts(state: SoftState) -> bool:
@@ -106,14 +111,15 @@ async def handing_over(
 
 
 class PreviousHoldings:
-    """The previous version's holdings, until its promises end: the addresses are up, and perhaps unwatched.
+    """The groups that the previous version held. Their addresses may be up, although nothing supervises them yet.
 
-    Before that nothing is given away that the core has not begun to hold, and this node counts as fit as before: it is
-    about to get ready.
+    Until the core has taken a group over or its promises have ended, the group is not released. Meanwhile this node
+    keeps its previous fitness, because it is about to become ready.
     """
 
     def __init__(self, before: Continuation | None, clock: Clock) -> None:
-        self._clock, self._until = clock, 0.0 if before is None else before.held_until
+        self._clock = clock
+        self._until = 0.0 if before is None else before.held_until
         self._offers: Mapping[str, Offer] = {} if before is None else before.offers.by_group
         self._unclaimed = {*self._offers}
         self._promise_seconds = 0.0 if before is None else before.promise_seconds
@@ -134,11 +140,11 @@ class PreviousHoldings:
         return (*ready, *(offer for group, offer in self._offers.items() if group not in known))
 
     def claim(self, group: str) -> None:
-        """Note that the core holds `group` from now on, and says when it is withdrawn."""
+        """Record that the core supervises `group` from now on, and will report when it is withdrawn."""
         self._unclaimed.discard(group)
 
     def may_be_up(self, group: str) -> bool:
-        """Return whether addresses of `group` may be up that nobody here watches."""
+        """Return whether addresses of `group` may be up without supervision."""
         return self._is_valid and group in self._unclaimed
 
     async def wait_until_down(self, group: str) -> None:

@@ -1,4 +1,4 @@
-"""Opens a member: reads its state, finds its peers, listens, and puts the parts together."""
+"""Starts a member: reads its state, finds its peers, opens its port, and connects the parts."""
 
 from __future__ import annotations
 
@@ -16,22 +16,27 @@ from kubevip import Host, Latest
 from kubevip_election_raft._config import RaftConfig, is_live_change
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
-from kubevip_election_raft._consensus.values.messages import Introduction
+from kubevip_election_raft._consensus.values.messages import Introduction, Message
 from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._group_file.link import GroupLink, open_link
 from kubevip_election_raft._handover import PreviousMember
+from kubevip_election_raft._machine.calibration import Calibration, calibrate
 from kubevip_election_raft._machine.driver import Driver
-from kubevip_election_raft._machine.last_will import LastWill
-from kubevip_election_raft._machine.pace import Pace, keep_pace
+from kubevip_election_raft._machine.goodbye_action import GoodbyeAction
 from kubevip_election_raft._membership.discovery import Discovery, await_discovery, discovery_in
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
 from kubevip_election_raft._membership.quorum_watch import watch_quorum
-from kubevip_election_raft._membership.rejoin import Rejoin, is_founded_anew, is_needless, is_obsolete
+from kubevip_election_raft._membership.rejoin import (
+    Rejoin,
+    is_bootstrapped_again,
+    is_obsolete,
+    should_join_other_cluster,
+)
 from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._membership.start_state import StartState, begin, endpoint_of, own_member
@@ -39,6 +44,7 @@ from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
+from kubevip_election_raft._wire.codec import Ping
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
 from kubevip_netfilter.clock import Clock
@@ -54,7 +60,7 @@ LONG_SILENCE_SECONDS = 2.0
 #: a node which was declared off still answers for them.
 PROBE_SECONDS = 30.0
 
-#: By state folder and group, the last terms that this process reported: an election that is opened again must not
+#: By state directory and cluster, the last terms that this process reported: an election that is opened again must not
 #: repeat them.
 _last_terms: dict[Path, dict[str, int]] = {}
 
@@ -64,16 +70,19 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     """Run the member while the body runs.
 
     :raises RefusedError: when the node is not a member, or has no good keys and may not do without.
-    :raises NoGroupError: when its group is to be found, and nobody answers yet.
+    :raises NoClusterError: when its cluster is to be found, and nobody answers yet.
     :raises ElectionError: when the state cannot be used, or the address or port is not to be had.
     """
     own_member(config, host.node_name)
     discovery = await await_discovery(config, host)
     keys = await to_thread.run_sync(find_keys, config, host, discovery)
-    if (rotation := await find_rotation(config, host, keys)) is not None:
+    rotation = await find_rotation(config, host, keys)
+    if rotation is not None:
         keys = rotation.previous
     storage = Storage(host.state_dir / "raft", cluster=keys.cluster, member=host.node_name)
-    clock, rng, before = Clock(), Random(host.rng.getrandbits(64)), PreviousMember.read(host.handed_over)
+    clock = Clock()
+    rng = Random(host.rng.getrandbits(64))
+    before = PreviousMember.read(host.handed_over)
     async with AsyncExitStack() as stack:
         stack.enter_context(storage.locked())
         link = None
@@ -82,7 +91,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             discovery = discovery_in(link.content, config.group_file)
         as_before = None if before is None else before.member.process
         start_state = await begin(config, host, discovery, keys, storage, rng=rng, clock=clock.now, before=as_before)
-        pace = await stack.enter_async_context(keep_pace(config, host, storage))
+        calibration = await stack.enter_async_context(calibrate(config, host, storage))
         start = _Start(
             config=config,
             host=host,
@@ -93,11 +102,11 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             before=before,
             link=link,
         )
-        member = _Member(start, storage, pace, clock, rng)
+        member = _Member(start, storage, calibration, clock, rng)
         stack.callback(host.drained_backends.text.follow(lambda _: member.transport.ping_all()))
         host.on_reconfigure(member.reconfigure)
         stack.push_async_callback(
-            member.rejoin.begin_anew, storage, start_state.identity.process.name, start_state.listed
+            member.rejoin.reset_state, storage, start_state.identity.process.name, start_state.listed
         )
         async with create_task_group() as tg:
             member.start(tg, stack)
@@ -124,14 +133,20 @@ class _Start:
 
 
 class _Member:
-    """Connects the protocol (`Node`) with the disk, the network and the core. The parts call back into this object."""
+    """Connects the protocol (`Node`) to the disk, the network and the core. It is also the `TransportHandler`."""
 
-    def __init__(self, start: _Start, storage: Storage, pace: Pace, clock: Clock, rng: Random) -> None:
-        self._start, self._storage, self._pace, self._clock = start, storage, pace, clock
-        self._identity, self._listed = start.state.identity, start.state.listed
-        self._name, self._finds_itself = self._identity.process.name, start.discovery is not None
+    def __init__(self, start: _Start, storage: Storage, calibration: Calibration, clock: Clock, rng: Random) -> None:
+        self._start = start
+        self._storage = storage
+        self._calibration = calibration
+        self._clock = clock
+        self._identity = start.state.identity
+        self._listed = start.state.listed
+        self._name = self._identity.process.name
+        self._finds_itself = start.discovery is not None
         self._node = node = self._make_node(rng)
-        self._known, self._agreed = (node.records, node.guests), node.state.agreed.members
+        self._known = (node.records, node.non_voters)
+        self._agreed = node.state.agreed.members
         self._endpoints = endpoints_of(self._listed)
         self._update_endpoints()
         self._gossip = Gossip(node, start.host.drained_backends)
@@ -139,33 +154,37 @@ class _Member:
         self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
         self.election: RaftElection = self._make_election(rng)
         self.rejoin = Rejoin(is_in_kubernetes=start.link is not None)
-        self._will: LastWill = LastWill(
+        self._goodbye: GoodbyeAction = GoodbyeAction(
             start.host.will, self._identity.own, None if start.before is None else start.before.secret
         )
         self.transport: Transport = self._make_transport(rng)
         self._address_notes()
         self._locator: Locator = Locator(node, self.transport, self._identity, start.keys.keyring, start.config.join)
-        self._wanted, self._is_listening = Latest(start.config), False
+        self._wanted = Latest(start.config)
+        self._is_listening = False
 
     def start(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
-        """Start the member's tasks in `tg`. Its sockets and its last will end with `stack`."""
-        start, node, identity = self._start, self._node, self._identity
+        """Start the member's tasks in `tg`. Its sockets and its goodbye action are removed when `stack` closes."""
+        start = self._start
+        node = self._node
+        identity = self._identity
         tg.start_soon(self.rejoin.leave)
         if start.keys.shared is not None:
             tg.start_soon(start.keys.shared.watch)
         if start.rotation is not None:
-            tg.start_soon(start.rotation.watch, identity.own, lambda: (*node.records, *node.guests.values()))
+            tg.start_soon(start.rotation.watch, identity.own, lambda: (*node.records, *node.non_voters.values()))
         self._listen(tg, stack)
         tg.start_soon(self._follow_configuration, tg, stack)
         tg.start_soon(self.election.run)
         tg.start_soon(self._notices.run, node, identity.own, self._clock.now)
         if start.discovery is not None:
             tg.start_soon(remove_lost, node, self.election, self._clock.now)
-            places = start.discovery.endpoints(start.config.port)
-            tg.start_soon(watch_for_others, places, identity, start.keys.keyring, node, self.rejoin)
-            tg.start_soon(self._locator.run, places)
+            endpoints = start.discovery.endpoints(start.config.port)
+            tg.start_soon(watch_for_others, endpoints, identity, start.keys.keyring, node, self.rejoin)
+            tg.start_soon(self._locator.run, endpoints)
         logger.info("member=%s of=%s term=%d", self._name, ",".join(it.name for it in self._listed), node.raft.term)
-        if (silent_seconds := node.voter.silent_until - self._clock.now()) > LONG_SILENCE_SECONDS:
+        silent_seconds = node.voter.silent_until - self._clock.now()
+        if silent_seconds > LONG_SILENCE_SECONDS:
             logger.warning(
                 "%s does not vote for %.0f s, because it may have given promises of that length before its start",
                 self._name,
@@ -173,8 +192,9 @@ class _Member:
             )
 
     def reconfigure(self, new: RaftConfig) -> bool:
-        """Take a changed section without a restart, if that is possible; return whether it is."""
-        if is_possible := bool(self._node.state.agreed.members) and is_live_change(self._start.config, new, self._name):
+        """Apply a changed configuration without a restart, if possible. Return whether it was possible."""
+        is_possible = bool(self._node.state.agreed.members) and is_live_change(self._start.config, new, self._name)
+        if is_possible:
             self._wanted.set(new)
         return is_possible
 
@@ -183,7 +203,7 @@ class _Member:
         node = Node(
             process=self._identity.process,
             members=tuple(record.name for record in self._listed),
-            timing=self._pace.timing,
+            timing=self._calibration.timing,
             saved=start.state.saved,
             rng=rng,
             now=self._clock.now(),
@@ -191,7 +211,7 @@ class _Member:
             seeds=self._listed,
             asks=True,
             own=start.state.own,
-            most_voters=start.config.most_voters if self._finds_itself else 0,
+            max_voters=start.config.most_voters if self._finds_itself else 0,
             has_certificates=not start.keys.keyring.is_plain,
         )
         if start.before is not None:
@@ -211,7 +231,7 @@ class _Member:
             describe=self._describe,
             explain=self._explain,
             advise=self._advise,
-            secret=lambda: self._will.secret,
+            secret=lambda: self._goodbye.secret,
             silent=self._find_silent,
             locate=(lambda address: self._locator.locate(address)) if self._finds_itself else None,
             before=self._start.before,
@@ -224,21 +244,11 @@ class _Member:
             self._identity,
             self._endpoints_of(roster.peers),
             self._start.keys.keyring,
-            receive=self.election.receive,
-            lost=self.election.lost,
+            self,
             clock=self._clock.now,
             rng=rng,
-            digest=self._start.host.config_digest,
-            superseded=self.rejoin.note_epoch,
-            introduce=roster.introduce_to,
-            object_to=roster.object_to,
-            has_other_disk=roster.has_other_disk,
-            met=self._meet,
-            secret_hash=self._will.secret_hash,
             listed=endpoints_of(self._listed),
             admits_members=self._finds_itself,
-            complete_ping=lambda ping: self._gossip.complete(ping, self._clock.now()),
-            hear_ping=self._gossip.hear,
             notes=self._start.host.notes,
         )
 
@@ -246,7 +256,7 @@ class _Member:
         return silent_members(self._node, self.transport, self._clock.now())
 
     def _explain(self) -> str:
-        """Say why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
+        """Report why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
         reason = why_nobody_leads(self._node, self._find_silent())
         advice = self._advise() if reason and self._start.link is not None else ""
         return f"{reason}; {advice}" if advice else reason
@@ -257,13 +267,14 @@ class _Member:
         return describe_lost_quorum(self._node, self._clock.now(), is_in_kubernetes=is_in_kubernetes)
 
     def _describe(self) -> Mapping[str, object]:
-        node, rotation = self._node, self._start.rotation
+        node = self._node
+        rotation = self._start.rotation
         return describe_members(
             node,
             self.transport,
             self._endpoints,
             self._clock.now(),
-            pace=self._pace,
+            calibration=self._calibration,
             gossip=self._gossip,
             warnings=[*(rotation.warnings if rotation is not None else ()), *filter(None, [self._advise()])],
             digest=self._start.host.config_digest(),
@@ -283,64 +294,96 @@ class _Member:
         self._notices.log_new_notices(self._node, self._identity.own, self._clock.now())
         self.election.changed(state)
 
-    def _meet(self, sender: Process, introduction: Introduction, source: str) -> None:
+    # The methods of `TransportHandler`
+
+    def on_messages(self, sender: Process, messages: Sequence[Message]) -> None:
+        self.election.receive(sender, messages)
+
+    def on_disconnected(self, peer: str) -> None:
+        self.election.lost(peer)
+
+    def on_later_epoch(self, peer: str, epoch: int) -> None:
+        self.rejoin.note_epoch(peer, epoch)
+
+    def on_ping(self, peer: str, ping: Ping) -> None:
+        self._gossip.hear(peer, ping)
+
+    def make_ping(self) -> Ping:
+        ping = Ping(config=self._start.host.config_digest(), secret_hash=self._goodbye.secret_hash)
+        return self._gossip.complete(ping, self._clock.now())
+
+    def introduce_to(self, peer: str) -> Introduction:
+        return self._node.roster.introduce_to(peer)
+
+    def check_compatibility(self, introduction: Introduction | None) -> str:
+        return self._node.roster.check_compatibility(introduction)
+
+    def has_other_disk(self, sender: Process) -> bool:
+        return self._node.roster.has_other_disk(sender)
+
+    def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
         if self._finds_itself and not source and introduction.has_state:
             self._locator.note_records(it for it in introduction.records if it.name == sender.name)
-            if is_founded_anew(self._node.records, sender, introduction):
+            if is_bootstrapped_again(self._node.records, sender, introduction):
                 self.rejoin.note_founder(sender.name)
-            elif is_needless(self._node, introduction.members):
-                self.rejoin.note_group(sender.name)
+            elif should_join_other_cluster(self._node, introduction.members):
+                self.rejoin.note_other_cluster(sender.name)
             elif is_obsolete(self._identity.process, introduction):
-                return  # its sender will hear of the group that there is
+                return  # the sender will learn about the current cluster
         self.election.met(sender, introduction, source)
 
+    # Changes of the members
+
     def _have_members_changed(self) -> bool:
-        return self._node.records is not self._known[0] or self._node.guests is not self._known[1]
+        return self._node.records is not self._known[0] or self._node.non_voters is not self._known[1]
 
     def _follow_members(self) -> None:
-        """Connect to the members that the log names last.
+        """Connect to the newest members in the log.
 
-        A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
+        A removed member stays connected until its removal is committed, because it may be waiting for that result.
         """
         node = self._node
         if self._have_members_changed():
-            (voters, guests), self._known = self._known, (node.records, node.guests)
+            (voters, non_voters) = self._known
+            self._known = (node.records, node.non_voters)
             self._update_endpoints()
-            self._will.address_to(self._endpoints_of(node.roster.other_voters))
+            self._goodbye.set_recipients(self._endpoints_of(node.roster.other_voters))
             self._address_notes()
             for name, peer in node.roster.peers.items():
                 if peer.process is not None and node.roster.has_other_disk(peer.process):
                     self.transport.hang_up(name)
             if node.records is not voters:
                 logger.info("members=%s", ",".join(node.members))
-            for name in sorted(node.guests.keys() ^ guests.keys()):
-                logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
+            for name in sorted(node.non_voters.keys() ^ non_voters.keys()):
+                logger.info("guest=%s %s", name, "is here" if name in node.non_voters else "left")
         leaving = [it.name for it in self._agreed if it.name not in node.members and it.name != self._name]
         self.transport.set_peers(self._endpoints_of((*node.roster.peers, *leaving)))
 
     def _address_notes(self) -> None:
-        """Exchange notes with the other members that may hold a group."""
-        records = (*self._node.records, *self._node.guests.values())
+        """Exchange notes with the other members that may hold a cluster."""
+        records = (*self._node.records, *self._node.non_voters.values())
         names = {it.name for it in records if not it.is_witness} & self._endpoints.keys()
         self.transport.notes.set_members(self._endpoints_of(names - {self._name}) if self._name in names else {})
 
     def _update_endpoints(self) -> None:
-        self._endpoints.update(endpoints_of((*self._node.records, *self._node.guests.values())))
-        self._endpoints[self._name] = self._identity.own  # the group hears it from this member, if it has moved
+        self._endpoints.update(endpoints_of((*self._node.records, *self._node.non_voters.values())))
+        self._endpoints[self._name] = self._identity.own  # the cluster hears it from this member, if it has moved
 
     def _endpoints_of(self, names: Iterable[str]) -> dict[str, Endpoint]:
         return {name: self._endpoints[name] for name in names}
 
     def _listen(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
-        """Open the port once there is a peer to hear: removed members must learn of it, added ones may come."""
-        config, node, now = self._start.config, self._node, self._clock.now
+        """Open the port as soon as there can be a peer: a member, a removed member, or a machine that wants to join."""
+        config = self._start.config
+        node = self._node
+        now = self._clock.now
         if self._is_listening or not (self._finds_itself or len(self._wanted.value.members) > 1 or node.roster.peers):
             return
         listeners = [stack.enter_context(listening(self._identity.own, LISTEN_BACKLOG))]
         if config.join is not None:
             join_endpoint = Endpoint(address=config.join, port=config.port)
             listeners.append(stack.enter_context(listening(join_endpoint, LISTEN_BACKLOG, is_virtual=True)))
-        stack.enter_context(self._will.left(self._endpoints_of(node.roster.other_voters)))
+        stack.enter_context(self._goodbye.registered(self._endpoints_of(node.roster.other_voters)))
         tg.start_soon(self.transport.run, *listeners)
         tg.start_soon(MissingMembers(now()).run, lambda: _heard_at(node, self.transport), now)
         tg.start_soon(watch_quorum, self._driver, self.rejoin, self.transport.ping_all, now)
@@ -350,21 +393,22 @@ class _Member:
         applied = self._start.config
         async with AsyncExitStack() as scheduling:
             while True:
-                before, applied = applied, await self._wanted.wait_for_change(applied)
+                before = applied
+                applied = await self._wanted.wait_for_change(applied)
                 if applied.members != before.members:
                     self._node.roster.introductions.listed = applied.records
                     self.transport.set_listed(endpoints_of(applied.records))
                     self._listen(tg, stack)
                 if applied.timing != before.timing:
                     await scheduling.aclose()
-                    self._pace = await scheduling.enter_async_context(
-                        keep_pace(applied, self._start.host, self._storage)
+                    self._calibration = await scheduling.enter_async_context(
+                        calibrate(applied, self._start.host, self._storage)
                     )
-                    await self._driver.change_timing(self._pace.timing)
+                    await self._driver.change_timing(self._calibration.timing)
 
 
 def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
-    """Return when each of the other voters was heard last; nothing if this member is a guest."""
+    """Return when each of the other voters was heard last; nothing if this member is a non-voter."""
     return {name: transport.heard_at(name) for name in node.roster.other_voters} if node.roster.is_member else {}
 
 

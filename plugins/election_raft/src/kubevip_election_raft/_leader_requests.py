@@ -1,4 +1,4 @@
-"""Asks the leader, here or elsewhere, to move a group, or to add or remove a member."""
+"""Sends requests to the leader, which may be this member: to move a group, or to add or remove a member."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ LEADERLESS_SECONDS = 0.1
 #: How long `move` may take.
 MOVE_SECONDS = 5.0
 
-#: How long a change of the members may take: the one before it is to be over, and groups to go elsewhere first.
+#: How long a change of the members may take, including the wait for the previous change and for groups to move.
 CHANGE_SECONDS = 10.0
 
-#: Whether a target holds a group already is seen from the promises of this member, which change without notice.
+#: The interval for polling this member's promises, which show whether the target of a move holds the group.
 POLL_SECONDS = 0.002
 
-#: A node in one of these states knows that there is a group, and that it is none of its members.
+#: In these states a node knows that a cluster exists, and that the node is not a member.
 _LEFT_OUT = (Membership.STRANGER, Membership.REMOVED)
 
 NOBODY_LEADS = "nobody leads at the moment"
 
-Answer = MoveResponse | OffersResponse | MembersResponse
+LeaderResponse = MoveResponse | OffersResponse | MembersResponse
 
 
 class LeaderRequests:
@@ -61,12 +61,16 @@ class LeaderRequests:
         :param advise: names the remedy if the cluster has no quorum, or returns "".
         """
         self._advise = advise
-        self._driver, self._state, self._clock, self._rng = driver, state, clock, rng
-        self._node, self._own = driver.node, driver.node.process.name
-        self._outstanding: dict[int, Callable[[Answer], None]] = {}
+        self._driver = driver
+        self._state = state
+        self._clock = clock
+        self._rng = rng
+        self._node = driver.node
+        self._own = driver.node.process.name
+        self._outstanding: dict[int, Callable[[LeaderResponse], None]] = {}
 
     @contextmanager
-    def asked(self, on_answer: Callable[[Answer], None]) -> Generator[int]:
+    def asked(self, on_answer: Callable[[LeaderResponse], None]) -> Generator[int]:
         """Yield a number for a request, and call `on_answer` with its answer while the body runs."""
         number = self._rng.getrandbits(32) or 1
         self._outstanding[number] = on_answer
@@ -75,7 +79,7 @@ class LeaderRequests:
         finally:
             self._outstanding.pop(number, None)
 
-    def handle_answer(self, answer: Answer) -> None:
+    def handle_answer(self, answer: LeaderResponse) -> None:
         """Pass an answer to the request that waits for it; one that nobody waits for is dropped."""
         on_answer = self._outstanding.pop(answer.request, None)
         if on_answer is not None:
@@ -123,11 +127,11 @@ class LeaderRequests:
     # Members
 
     async def change(self, member: MemberRecord, *, is_removal: bool, may_be_so: bool = False) -> None:
-        """Ask the leader to add or remove a member; return when that is agreed on.
+        """Ask the leader to add or remove a member, and return when the change is committed.
 
-        Asks again while the change has to wait, when no answer comes, and when a leader is lost with its decision.
+        Retry while the change has to wait, when no response arrives, and when a leader fails before the commit.
 
-        :param may_be_so: it is no failure when that was done before.
+        :param may_be_so: succeed if the change has already been made.
         :raises ElectionError: when the leader refuses, or no leader makes the change in time.
         """
         refusal = NOBODY_LEADS
@@ -142,12 +146,14 @@ class LeaderRequests:
                     continue
                 answer = await self._ask(leader, MembersRequest(request=0, member=member, is_removal=is_removal))
                 if not isinstance(answer, MembersResponse):  # it may have done it, or not
-                    refusal, may_be_so = f"the leader {leader} does not answer", True
+                    refusal = f"the leader {leader} does not answer"
+                    may_be_so = True
                     continue
                 if not answer.refusal or (answer.is_so and may_be_so):
                     if await self._is_agreed(member.name, is_removal=is_removal):
                         return
-                    refusal, may_be_so = "the leader knows of it, but no majority answers", True
+                    refusal = "the leader knows of it, but no majority answers"
+                    may_be_so = True
                     continue
                 refusal = answer.refusal
                 if not answer.wait_seconds:
@@ -156,11 +162,11 @@ class LeaderRequests:
         raise ElectionError(self._with_remedy(refusal))
 
     async def replace(self, name: str) -> None:
-        """Let a machine with the name and the keys of a member take its place: it is removed, and added anew.
+        """Let a new machine take over the name of a member, by removing the member and adding it again.
 
-        Asked for again, here or elsewhere, it goes on where it was interrupted.
+        If this is interrupted, a second call on any member continues where it stopped.
 
-        :raises ElectionError: as `change`; the text says when only half of it was done.
+        :raises ElectionError: as `change`. The message says if only the removal was done.
         """
         node = self._node
         record = next(
@@ -193,9 +199,9 @@ class LeaderRequests:
         return False
 
     def check_heard(self) -> None:
-        """Make sure that members hear this one.
+        """Check that the other members accept this member.
 
-        :raises ElectionError: when they do not, so that there is no use in asking.
+        :raises ElectionError: when they do not, so that a request would be pointless.
         """
         if self._node.roster.membership in (*_LEFT_OUT, Membership.REPLACED):
             remedy = self._advise() or "run this on another member"
@@ -213,9 +219,9 @@ class LeaderRequests:
             await self._state.wait_until(lambda state: state.leader is not None)
         return self._state.value.leader
 
-    async def _ask(self, leader: str, request: MoveRequest | MembersRequest) -> Answer | None:
+    async def _ask(self, leader: str, request: MoveRequest | MembersRequest) -> LeaderResponse | None:
         """Put a request to `leader`, here or elsewhere; return its answer, or None when none came in time."""
-        found: Latest[Answer | None] = Latest(None)
+        found: Latest[LeaderResponse | None] = Latest(None)
 
         def decide(node: Node, now: float) -> Ready:
             found.set(node.decide(request, now))

@@ -1,4 +1,4 @@
-"""Gives groups back that another member is to hold, or that are not wanted here any more: many of them in one step."""
+"""Releases groups that have moved to another member or are no longer wanted here, in batches."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._machine.driver import Driver
 
-#: One task waits for the groups of a decision, one after the other: they fall silent together, and a task for each
-#: would take longer than that. A group may be stuck, so twice as many tasks join it each time that so long has passed.
+#: One task waits for the groups one after the other, because they go down together and a task per group would be
+#: slower. A group may be stuck, so the number of new tasks doubles each time this interval passes.
 STUCK_SECONDS = 0.02
 
 
@@ -25,11 +25,13 @@ class Releases:
 
         :param wait_until_withdrawn: returns when the addresses of a group are withdrawn.
         """
-        self._driver, self._wait_until_withdrawn = driver, wait_until_withdrawn
+        self._driver = driver
+        self._wait_until_withdrawn = wait_until_withdrawn
         self._withdrawing: set[str] = set()
         self._waiting: deque[str] = deque()  # the withdrawing groups that no task waits for yet
         self._withdrawn: list[str] = []  # the withdrawn groups that are to be released
-        self._is_waiting, self._has_withdrawn = Event(), Event()
+        self._is_waiting = Event()
+        self._has_withdrawn = Event()
         self._unwanted: tuple[list[str], Event] | None = None  # groups, and when they were released
 
     async def run(self) -> None:
@@ -67,15 +69,18 @@ class Releases:
             self._driver.do(self._release_withdrawn)
 
     def _release_withdrawn(self, node: Node, now: float) -> Ready:
-        groups, self._withdrawn = self._withdrawn, []
+        groups = self._withdrawn
+        self._withdrawn = []
         self._withdrawing.difference_update(groups)
         return node.release_leaving(groups, now)
 
     async def release(self, group: str) -> None:
-        """Release a group that is not wanted any more, in one step with all others of this turn of the event loop."""
-        if (batch := self._unwanted) is not None:
-            batch[0].append(group)
-            await batch[1].wait()
+        """Release a group that is no longer wanted, in one batch with all other groups of this loop iteration."""
+        batch = self._unwanted
+        if batch is not None:
+            groups, is_released = batch
+            groups.append(group)
+            await is_released.wait()
             return
         groups, is_released = self._unwanted = [group], Event()
         try:

@@ -1,11 +1,12 @@
 """Converts values to JSON and back, for frames and for the disk.
 
-An attrs value becomes an object of its fields; a value of a union of several classes a list of its class and its
-fields. Unknown fields are ignored, so that a later version may add some; any other wrong data raises ShapeError and
-nothing else. cattrs parses, with hooks that convert nothing and bound every length.
+An attrs value becomes an object of its fields. A value of a union type becomes a list of its class name and its fields.
+Unknown fields are ignored, so that later versions can add fields. Any other invalid data raises ShapeError, and no
+other exception. cattrs does the parsing, with hooks that never coerce types and that limit every length.
 
-The items of a long list are mostly alike but for a name, which their class marks as its key. Neighbours that differ in
-nothing else are a run, and their other fields are written and parsed once. A packed run is one item with many keys.
+The items of a long list mostly differ only in one field, which their class marks as its key. Adjacent items that differ
+only in the key form a *run*, whose other fields are written and parsed once. A *packed* run is written as one item with
+a list of keys.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from cattrs.gen import make_dict_structure_fn, override
 
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
-#: So many recent items of a list or mapping are kept, so that equal ones are parsed once.
+#: This many recent items of a list or mapping are kept, so that equal ones are parsed once.
 _RECENT_ITEMS = 8
 
 #: The fields that have another name on the wire and on disk.
@@ -57,7 +58,8 @@ def to_json(value: Any, *, packs: bool = False) -> str:
     :param packs: pack runs; earlier releases cannot read that.
     """
     kind: type[Any] = value.__class__
-    if (write := _PLAIN_WRITERS.get(kind)) is not None:
+    write = _PLAIN_WRITERS.get(kind)
+    if write is not None:
         return write(value)
     if kind is tuple:
         if len(value) > 1 and (key := _key_of(value[0].__class__)):
@@ -87,9 +89,12 @@ def join_fields(fields: Iterable[tuple[str, str]]) -> str:
 
 def _write_runs(items: tuple[Any, ...], key: str, *, packs: bool) -> str:
     others_of = attrgetter(*[name for name, _ in writers(items[0].__class__) if name != key])
-    head, tails, texts = f'{{"{key}":', dict[object, str](), list[str]()
+    head = f'{{"{key}":'
+    tails = dict[object, str]()
+    texts = list[str]()
     for others, (*run,) in groupby(items, others_of):
-        if (tail := tails.get(others)) is None:
+        tail = tails.get(others)
+        if tail is None:
             tail = tails[others] = "," + write_fields(run[0], without=key).removeprefix("{")
         names = [_quote(getattr(item, key)) for item in run]
         texts += [f"{head}[{','.join(names)}]{tail}"] if packs else [f"{head}{name}{tail}" for name in names]
@@ -101,7 +106,9 @@ def _runs_hook(cls: type[Any], key: str) -> Hook:
     parse_model = _converter.get_structure_hook(cls)
 
     def parse_runs(value: Any, _: Any) -> tuple[Any, ...]:
-        parse_once, runs, room = _remembering(parse_model), list[tuple[Any, list[str]]](), LONGEST_LIST
+        parse_once = _remembering(parse_model)
+        runs = list[tuple[Any, list[str]]]()
+        room = LONGEST_LIST
         for run in _check_list(value):
             if key not in parse_dict(run, cls.__name__):
                 raise ShapeError(f"{cls.__name__}: {key} is missing")
@@ -150,7 +157,7 @@ def parse(cls: type[T], data: Any) -> T:
 
 
 def prepare(hint: Any) -> None:
-    """Make the writers and parsers of all classes in a type hint now; else the first value of each waits for that."""
+    """Build the writers and parsers for all classes in a type hint now, so that the first message is not delayed."""
     if attrs.has(hint):
         writers(hint)
         _converter.get_structure_hook(hint)
@@ -218,14 +225,16 @@ def _class_hook(cls: type[Any]) -> Hook:
 
 def _list_hook(hint: Any) -> Hook:
     cls = get_args(hint)[0]
-    if key := _key_of(cls):
+    key = _key_of(cls)
+    if key:
         return _runs_hook(cls, key)
     parse_item = _converter.get_structure_hook(cls)
     return lambda value, _: tuple([parse_item(item, cls) for item in _check_list(value)])
 
 
 def _parse_mapping(value: Any, hint: Any) -> dict[str, Any]:
-    cls, fields = get_args(hint)[1], parse_dict(value, "mapping")
+    cls = get_args(hint)[1]
+    fields = parse_dict(value, "mapping")
     if len(fields) > LONGEST_LIST:
         raise ShapeError("expected fewer fields")
     parse_item = _remembering(_converter.get_structure_hook(cls))
@@ -233,7 +242,8 @@ def _parse_mapping(value: Any, hint: Any) -> dict[str, Any]:
 
 
 def _parse_choice(value: Any, hint: Any) -> Any:
-    items, classes = _check_list(value), {cls.__name__: cls for cls in get_args(hint)}
+    items = _check_list(value)
+    classes = {cls.__name__: cls for cls in get_args(hint)}
     if len(items) != 2 or not isinstance(items[0], str) or items[0] not in classes:
         raise ShapeError(f"expected one of {', '.join(classes)}")
     return parse(classes[items[0]], items[1])

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def open_raft(config: RaftConfig, host: Host) -> AbstractAsyncContextManager[Election]:
-    """Join the group; ready when the sockets listen and the state is read, which is before anybody leads."""
+    """Join the cluster. The election is ready once the state is read and the port is open, before a leader exists."""
     from kubevip_election_raft._instance import open_instance
 
     return open_instance(config, host)
@@ -38,7 +38,7 @@ async def examine_raft(config: RaftConfig, outlook: Outlook) -> Sequence[Finding
 
 
 def sockets_of(config: RaftConfig) -> Iterable[Socket]:
-    """Say where members listen. A group of one listens as soon as there are two, and needs the port then."""
+    """Return where members listen. A single member needs its port as soon as a second member is added."""
     if not config.members:  # its own address is known when it runs
         return [Socket(address=address, port=config.port) for address in (config.join, config.address) if address]
     return (Socket(address=member.address, port=config.port_of(member)) for member in config.members)

@@ -1,4 +1,4 @@
-"""`kubevip raft keys ...`: makes the keys of a group, on any machine and offline; shows those of a folder anywhere."""
+"""`kubevip raft keys ...`: creates, renews and shows the certificates of members. It needs no running daemon."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _DEFAULT_OUT = "keys"
 
 #: By the number of each step towards a new CA, its result and the operator's next action.
 _AFTER_STEP = {
-    1: "members will trust the old CA and the new one. Copy the folders to all of them, then do step 2",
-    2: "every member has a certificate of the new CA. Copy the folders to all of them, then do step 3",
-    3: "members will trust the new CA alone. Copy the folders to all of them, and that is it",
+    1: "members will trust the old CA and the new one. Copy the directories to all of them, then do step 2",
+    2: "every member has a certificate of the new CA. Copy the directories to all of them, then do step 3",
+    3: "members will trust the new CA alone. Copy the directories to all of them to finish",
 }
 
 
@@ -30,11 +30,11 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
     keys = verbs.add_parser("keys", help="make, renew and show the keys of members")
     actions = keys.add_subparsers(dest="keys_command", required=True, metavar="COMMAND")
 
-    init = actions.add_parser("init", help="make a CA, and a folder of keys for each member")
+    init = actions.add_parser("init", help="make a CA, and a directory of keys for each member")
     init.add_argument("--members", required=True, metavar="NAMES", help="node names, separated by commas: n1,n2,n3")
     init.set_defaults(carry_out_verb=_init)
 
-    add = actions.add_parser("add", help="make a folder of keys for one more member")
+    add = actions.add_parser("add", help="make a directory of keys for one more member")
     add.add_argument("names", nargs="+", metavar="NAME")
     add.set_defaults(carry_out_verb=_add)
 
@@ -46,14 +46,14 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
     for command in (init, add, renew):
         command.add_argument("--out", metavar="DIR", default=_DEFAULT_OUT, help=f"default: {_DEFAULT_OUT}")
 
-    derive = actions.add_parser("derive", help="make this machine's keys by a private key that the whole group has")
+    derive = actions.add_parser("derive", help="derive this machine's keys from a shared private key")
     derive.add_argument("shared", metavar="FILE", help="that key, such as /etc/kubernetes/pki/ca.key")
     derive.add_argument("--name", required=True, help="the node name of this machine")
     derive.add_argument("--out", metavar="DIR", default=str(DEFAULT_PKI), help=f"default: {DEFAULT_PKI}")
     derive.set_defaults(carry_out_verb=_derive)
 
-    show = actions.add_parser("show", help="show the keys in a folder, and what is wrong with them")
-    show.add_argument("folder", nargs="?", metavar="DIR", default=str(DEFAULT_PKI), help=f"default: {DEFAULT_PKI}")
+    show = actions.add_parser("show", help="show the keys in a directory, and what is wrong with them")
+    show.add_argument("directory", nargs="?", metavar="DIR", default=str(DEFAULT_PKI), help=f"default: {DEFAULT_PKI}")
     show.set_defaults(carry_out_verb=_show)
 
 
@@ -61,16 +61,18 @@ def _init(args: argparse.Namespace, client: Client) -> int:
     names = [name.strip() for name in str(args.members).split(",") if name.strip()]
     store = _open(args)
     store.create(names)
+    client.record_offline_command(f"kubevip raft keys init --members {','.join(names)}")
     for name in names:
-        _print_folder(store.folder / name, name)
-    print(f"{store.ca_folder}: this CA signs certificates: keep it safe, and away from members")
+        _print_directory(store.directory / name, name)
+    print(f"{store.ca_directory}: this CA signs certificates: keep it safe, and away from members")
     return 0
 
 
 def _add(args: argparse.Namespace, client: Client) -> int:
     store = _open(args)
     for name in args.names:
-        _print_folder(store.add(name), name)
+        _print_directory(store.add(name), name)
+        client.record_offline_command(f"kubevip raft keys add {name}")
     return 0
 
 
@@ -80,10 +82,12 @@ def _renew(args: argparse.Namespace, client: Client) -> int:
         if args.names:
             raise KeysError("--ca is about all members: name none")
         step = store.replace_authority()
+        client.record_offline_command("kubevip raft keys renew --ca")
         print(f"step {step.value} of 3: {_AFTER_STEP[step.value]}")
         return 0
     for name in args.names or store.members:
-        _print_folder(store.renew(name), name)
+        _print_directory(store.renew(name), name)
+        client.record_offline_command(f"kubevip raft keys renew {name}")
     return 0
 
 
@@ -101,13 +105,13 @@ def _derive(args: argparse.Namespace, client: Client) -> int:
 
 
 def _show(args: argparse.Namespace, client: Client) -> int:
-    folder = Path(args.folder)
-    is_of_one = any((folder / file).exists() for file in FILES)
-    folders = [folder] if is_of_one else sorted(path.parent for path in folder.glob(f"*/{CERTIFICATE_FILE}"))
-    if not folders:
-        raise KeysError(f"{folder}: there are no keys")
+    directory = Path(args.directory)
+    is_of_one = any((directory / file).exists() for file in FILES)
+    directories = [directory] if is_of_one else sorted(path.parent for path in directory.glob(f"*/{CERTIFICATE_FILE}"))
+    if not directories:
+        raise KeysError(f"{directory}: there are no keys")
     problems = 0
-    for each in folders:
+    for each in directories:
         try:
             keys = load_keys(each, None if is_of_one else each.name)
         except KeysError as error:
@@ -121,7 +125,7 @@ def _show(args: argparse.Namespace, client: Client) -> int:
 
 def _lines(keys: Keys) -> Iterator[str]:
     until = "for ever" if keys.valid_until is None else f"until {keys.valid_until:%Y-%m-%d %H:%M} UTC"
-    yield f"{keys.folder}: {', '.join(keys.names)}, valid {until}, SHA-256 {fingerprints(keys.certificate)[0]}"
+    yield f"{keys.directory}: {', '.join(keys.names)}, valid {until}, SHA-256 {fingerprints(keys.certificate)[0]}"
     for fingerprint in fingerprints(keys.trusted):
         yield f"  trusts the CA {fingerprint}"
     for warning in keys.warnings:
@@ -142,5 +146,5 @@ def _no_library(error: ImportError) -> KeysError:
     )
 
 
-def _print_folder(folder: Path, name: str) -> None:
-    print(f"{folder}: for {name}; its files belong into {DEFAULT_PKI} there")
+def _print_directory(directory: Path, name: str) -> None:
+    print(f"{directory}: for {name}; its files belong into {DEFAULT_PKI} there")

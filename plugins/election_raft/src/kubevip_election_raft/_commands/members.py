@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the parsers of the verbs."""
-    show = verbs.add_parser("list", help="list the members of the running group")
+    show = verbs.add_parser("list", help="list the members of the running cluster")
     show.add_argument("--json", action="store_true", help="as one JSON object")
     show.set_defaults(carry_out_verb=_list)
     add = verbs.add_parser("add", help="add a member")
@@ -37,14 +37,14 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
         "replace", help="let a member join again under its old name, after it lost its disk or got new hardware"
     )
     replace.add_argument("name", help="its node name")
-    locate = verbs.add_parser("locate", help="find the group again after all its members got new addresses")
+    locate = verbs.add_parser("locate", help="find the cluster again after all its members got new addresses")
     locate.add_argument("address", help="the new address of any other member")
     for parser in (add, remove, replace, locate):
         parser.set_defaults(carry_out_verb=_change)
     for parser in (show, add, remove, replace, locate):
         parser.add_argument("--election", metavar="NAME", default="raft", help="default: raft")
     recover = verbs.add_parser(
-        "recover", help="start the group again after most members were lost for good; stop the daemon first"
+        "recover", help="start the cluster again after most members were lost for good; stop the daemon first"
     )
     recover.add_argument(
         "--keep", required=True, metavar="NAMES", help="the members that are left, with this one: n1 or n1,n2"
@@ -83,9 +83,9 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
         pass
     else:
         raise ElectionError("the daemon still runs on this machine: stop it, recover, then start it")
-    folder = client.path.parent / "raft"
-    cluster, own = owner_of(folder)
-    storage = Storage(folder, cluster=cluster, member=own)
+    directory = client.path.parent / "raft"
+    cluster, own = owner_of(directory)
+    storage = Storage(directory, cluster=cluster, member=own)
     keep = [name.strip() for name in str(args.keep).split(",") if name.strip()]
     with storage.locked():
         saved = storage.load()

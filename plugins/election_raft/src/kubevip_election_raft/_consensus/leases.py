@@ -1,10 +1,11 @@
-"""The promises of one member, both ways: it asks for the groups that the log places on it, and answers other holders.
+"""Requests promises for the groups that the log places on this member, and gives promises to other holders.
 
-`promise` has the rule itself; this module connects its two sides with the log, the disk and the peers. Holding does not
-depend on the role in raft: a member keeps its groups under any leader, for as long as a majority promises.
+The package `promise` implements the rule itself. This module connects its two sides to the log, the disk and the peers.
+Holding is independent of the raft role: a member keeps its groups under any leader, as long as a majority promises.
 
-Waking up costs a voter more than answering does. Requests that are in step arrive together, while it is awake anyway.
-Holders ask as often as otherwise, and for promises of the same length, so safety and takeovers do not depend on this.
+Waking up costs a voter more CPU time than responding does. So holders align their requests with the leader's heartbeat,
+when the voter is awake anyway. The alignment changes neither the rate of requests nor the length of promises, so safety
+and failover time do not depend on it.
 """
 
 from __future__ import annotations
@@ -15,79 +16,87 @@ from itertools import groupby
 
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.readiness import Readiness
-from kubevip_election_raft._consensus.promise.voter_side import Answer
+from kubevip_election_raft._consensus.promise.voter_side import AddressedResponse
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Release
-from kubevip_election_raft._consensus.values.ready import Takeover
+from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, Timing
 
-#: A guest that asks more often than once in so many heartbeats has no time to wait for the next one.
-LEAST_HEARTBEATS = 2
+#: A non-voter aligns its requests with heartbeats only if its requests are at least this many heartbeats apart.
+MIN_HEARTBEATS = 2
 
-#: A voter waits for a late heartbeat for this part of the interval; then it asks without it.
+#: A voter waits this fraction of the interval for a late heartbeat. Then it sends its request anyway.
 GRACE = 0.1
 
 
 class Cadence:
-    """The moments at which one follower asks."""
+    """Aligns the promise requests of a follower with the leader's heartbeats."""
 
     def __init__(self) -> None:
         self._heard_at = 0.0  # the last heartbeat
         self._due = self._in_step = math.inf  # the next renewal: as the holder has planned it, and as it is sent
 
     def note_heartbeat(self, now: float) -> None:
-        """Note that the leader was heard at rest."""
+        """Record the arrival of a heartbeat that carried nothing new."""
         self._heard_at = now
 
     def forget_plan(self) -> None:
         """Let the next request leave as soon as it is due."""
         self._due = self._in_step = math.inf
 
-    def plan_as_guest(self, due: float, interval_seconds: float, heartbeat_seconds: float) -> None:
-        """Put the renewal that is `due` off until a heartbeat, of which a guest hears only a few."""
-        if interval_seconds >= LEAST_HEARTBEATS * heartbeat_seconds:
-            self._due, self._in_step = due, due + (self._heard_at - due) % heartbeat_seconds
+    def plan_as_non_voter(self, due: float, interval_seconds: float, heartbeat_seconds: float) -> None:
+        """Delay the renewal that is `due` until the expected time of a heartbeat. A non-voter receives few."""
+        if interval_seconds >= MIN_HEARTBEATS * heartbeat_seconds:
+            self._due = due
+            self._in_step = due + (self._heard_at - due) % heartbeat_seconds
 
     def plan_as_voter(self, due: float, heartbeat_seconds: float, now: float) -> None:
-        """Leave the renewal that is `due` to the next heartbeat, if the last one went with one, too."""
-        self._due, self._in_step = due, due + (GRACE * heartbeat_seconds if now == self._heard_at else 0.0)
+        """Let the renewal that is `due` wait for the next heartbeat, if the last renewal was sent with one."""
+        self._due = due
+        self._in_step = due + (GRACE * heartbeat_seconds if now == self._heard_at else 0.0)
 
     def ask_at(self, due: float) -> float:
-        """Return when to send the request that is `due`. Only the planned renewal waits: a takeover never does."""
+        """Return when to send the request that is `due`. Only the planned renewal waits: a failover never does."""
         return self._in_step if due == self._due else due
 
 
 class Leases:
-    """Renews the leases of one member, and gives its promises to others.
+    """Renews the leases of one member, and gives its promises to other members.
 
-    `is_alone`: the newest list of members and the agreed one name this member and nobody else. `stood_at`: while this
-    member leads, when it began to ask for votes.
+    `is_alone` is true if both the newest and the committed list of members contain only this member. While this member
+    leads, `stood_at` is the time at which it started its election.
     """
 
     def __init__(self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, timing: Timing) -> None:
-        self._roster, self._log, self._voter, self._outbox, self._timing = roster, log, voter, outbox, timing
-        self._process, self._promises = roster.process, voter.promises
-        self.holder, self._cadence = Holder(roster.process, timing), Cadence()
+        self._roster = roster
+        self._log = log
+        self._voter = voter
+        self._outbox = outbox
+        self._timing = timing
+        self._process = roster.process
+        self._promises = voter.promises
+        self.holder = Holder(roster.process, timing)
+        self._cadence = Cadence()
         self.readiness = Readiness(roster.process.name, voter.silent_until)
         self.is_alone = False
         self.stood_at: float | None = None
-        self._guests: object = None  # the guests for which the holder's timing was chosen
-        self._disk_ids: dict[str, int] = {}  # of the agreed voters
+        self._non_voters: object = None  # the non-voters for which the holder's timing was chosen
+        self._disk_ids: dict[str, int] = {}  # of the committed voters
         self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
 
     @property
     def holding_timing(self) -> Timing:
-        """The time spans by which this member holds."""
+        """The heartbeat interval and promise length that this member uses as a holder."""
         if self.is_alone:
             return self._timing.for_only_member()
-        return self._timing.for_guests(len(self._roster.guests)) if self._roster.is_guest else self._timing
+        return self._timing.for_non_voters(len(self._roster.non_voters)) if self._roster.is_non_voter else self._timing
 
     def set_timing(self, timing: Timing) -> None:
-        """Use other time spans from now on."""
+        """Use other timing values from now on."""
         self._timing = timing
         self.holder.set_timing(self.holding_timing)
 
@@ -99,26 +108,27 @@ class Leases:
         return min(self._cadence.ask_at(self.holder.beat_at), self._promises.free_at)
 
     def expire(self, now: float) -> None:
-        """End the leases that have run out, and the silence that long promises demand after a start."""
+        """End expired leases, and shorten the promise length on disk once all longer promises have ended."""
         self.holder.notice(now)
         self._voter.settle(now)
 
     def renew_with_heartbeat(self, now: float, *, is_own: bool) -> None:
-        """Send the next request together with this member's own heartbeat, or its answer to one: one wake-up less."""
+        """Send the next request together with a heartbeat or its response, which saves a wake-up."""
         if not is_own:
             self._cadence.note_heartbeat(now)
         if self.holder.claims and is_own:
             self.holder.beat_at = min(self.holder.beat_at, now)
-        elif self.holder.claims and not self._roster.is_guest:
+        elif self.holder.claims and not self._roster.is_non_voter:
             self.holder.beat_at = now
             self._cadence.forget_plan()
 
     def send_due(self, now: float) -> None:
         """Ask for promises if a renewal is due, and answer the waiting requests whose time has come."""
         if self._cadence.ask_at(self.holder.beat_at) <= now and (request := self.holder.ask(now)) is not None:
-            due, heartbeat_seconds = self.holder.beat_at, self._timing.heartbeat_seconds
-            if self._roster.is_guest:
-                self._cadence.plan_as_guest(due, self.holding_timing.heartbeat_seconds, heartbeat_seconds)
+            due = self.holder.beat_at
+            heartbeat_seconds = self._timing.heartbeat_seconds
+            if self._roster.is_non_voter:
+                self._cadence.plan_as_non_voter(due, self.holding_timing.heartbeat_seconds, heartbeat_seconds)
             else:
                 self._cadence.plan_as_voter(due, heartbeat_seconds, now)
             self._outbox.send(self._roster.other_voters, request)
@@ -128,19 +138,21 @@ class Leases:
     # Members
 
     def follow_members(self) -> None:
-        """Hold by a long lease while nobody could take over, and by the usual one as soon as a member joins."""
-        roster, agreed = self._roster, self._log.agreed
+        """Use a long lease while no other member could take over, and the usual lease once a member joins."""
+        roster = self._roster
+        agreed = self._log.agreed
         self._promises.members_index = self._log.members()[0]
-        has_company = roster.members != (self._process.name,) or bool(roster.guests)
+        has_company = roster.members != (self._process.name,) or bool(roster.non_voters)
         if has_company:
             self._voter.end_being_alone()
         is_alone = not has_company and len(agreed.members) == 1 and not agreed.guests
-        if is_alone != self.is_alone or roster.guests is not self._guests:
-            self.is_alone, self._guests = is_alone, roster.guests
+        if is_alone != self.is_alone or roster.non_voters is not self._non_voters:
+            self.is_alone = is_alone
+            self._non_voters = roster.non_voters
             self.holder.set_timing(self.holding_timing)
 
     def count_on_agreed_voters(self, now: float) -> None:
-        """Count the promises of the agreed members only: a newer list may never be agreed (see `holder_side`)."""
+        """Count only the promises of committed voters, because a newer list may be lost (see `holder_side`)."""
         disk_ids = {record.name: record.disk_id for record in self._roster.agreed_voters}
         for name, disk_id in disk_ids.items():
             if self._disk_ids.get(name, 0) not in (0, disk_id):
@@ -152,8 +164,8 @@ class Leases:
     # Holding
 
     def apply_commit(self, before: GroupState, groups: Collection[str], now: float) -> None:
-        """Follow a new agreed state, in which `groups` may be placed differently than `before`."""
-        self._promises.judge_again(groups)
+        """Apply a newly committed state, in which the placement of `groups` may differ from `before`."""
+        self._promises.require_evaluation(groups)
         if self._log.agreed.members_index != before.members_index:
             self.count_on_agreed_voters(now)
         self.follow_members()
@@ -176,7 +188,7 @@ class Leases:
         return released
 
     def find_spent(self, groups: Iterable[str]) -> dict[str, Grant]:
-        """Return the `groups` that are placed here by a grant that was given back, each with that grant."""
+        """Return the `groups` that are placed here under a grant that was already released, each with that grant."""
         return {
             group: placement.grant
             for placement, run in groupby(groups, self._log.agreed.placements.get)
@@ -186,7 +198,7 @@ class Leases:
         }
 
     def _apply_placements(self, groups: Iterable[str], before: Mapping[str, Placement], now: float) -> None:
-        """Hold these groups, or hold them no more, as is agreed; `before` has their placements until now."""
+        """Claim or withdraw `groups` according to the committed state. `before` has their previous placements."""
         elsewhere: list[str] = []
         with self.holder.batch(now):
             for placement, run in groupby(groups, self._log.agreed.placements.get):
@@ -201,15 +213,15 @@ class Leases:
     def _claim(
         self, groups: Iterable[str], by: Placement, before: Mapping[str, Placement], now: float, *, is_committed: bool
     ) -> None:
-        """Ask for `groups`, which are placed here by the agreed state or by this leader's newest decision."""
+        """Ask for `groups`, which are placed here by the committed state or by this leader's newest decision."""
         for previous, run in groupby(groups, before.get):
             peer = previous and self._roster.peers.get(previous.process.name)
             silent_since = peer.find_last_contact(previous.process) if peer and previous else None
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
-                stood_at = self.stood_at  # the election was a part of this takeover
-            takeover = Takeover(why=by.why, silent_since=silent_since, stood_at=stood_at)
-            self.holder.place([*run], by.grant, takeover, is_committed=is_committed, now=now)
+                stood_at = self.stood_at  # the election was a part of this failover
+            failover = Failover(why=by.why, silent_since=silent_since, stood_at=stood_at)
+            self.holder.place([*run], by.grant, failover, is_committed=is_committed, now=now)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:
         """Send every voter the release of `claims`, whose addresses are withdrawn."""
@@ -217,7 +229,7 @@ class Leases:
         self._send_answers(self._promises.release(self._process, claims, self._log.agreed.placements, now), now)
 
     def on_response(self, sender: Process, response: PromiseResponse, now: float) -> None:
-        """Count a voter's answer, unless the agreed list has another disk under that name.
+        """Count a voter's answer, unless the committed list has another disk under that name.
 
         A voter that knows no subgroups may promise their parent to another process, so it never counts for them.
         """
@@ -228,10 +240,10 @@ class Leases:
         if self._roster.introductions.knows_subgroups(sender) or not self.holder.claims_subgroups:
             self.holder.answer(sender.name, response, now)
 
-    def try_voters(self) -> None:
+    def probe_voters(self) -> None:
         """Send the voters a request without claims, unless this member asks them for promises anyway."""
         if not self.holder.claims:
-            self._outbox.send(self._roster.other_voters, self.holder.ask_for_nothing())
+            self._outbox.send(self._roster.other_voters, self.holder.make_probe_request())
 
     # Promising
 
@@ -241,12 +253,13 @@ class Leases:
         peer.unheld = request.unheld
         if request.claims:
             peer.promise_seconds = request.seconds
-        if (response := self._voter.promise(sender, request, self._log.agreed.placements, now)) is not None:
+        response = self._voter.promise(sender, request, self._log.agreed.placements, now)
+        if response is not None:
             self._give_promise(sender, response, request.seconds, now)
 
     def on_release(self, sender: Process, message: Release, now: float) -> None:
         """End the promises that a peer gives back, and answer the requests that waited for that."""
-        self.holder.note_let_go([claim.group for claim in message.claims], now)
+        self.holder.note_previous_release([claim.group for claim in message.claims], now)
         self._send_answers(self._promises.release(sender, message.claims, self._log.agreed.placements, now), now)
 
     def on_goodbye(self, sender: Process, now: float) -> None:
@@ -254,26 +267,29 @@ class Leases:
         self._send_answers(self._promises.end_promises_to(sender, self._log.agreed.placements, now), now)
 
     def on_saved(self, now: float) -> None:
-        """Count this member's promise to itself, if that waited for the disk."""
-        own, self._own_answer = self._own_answer, None
+        """Count this member's promise to itself, if that promise was waiting for the disk."""
+        own = self._own_answer
+        self._own_answer = None
         if own is not None:
             self._send_answers([(self._process, own)], now)
 
     def _promise_to_itself(self, request: PromiseRequest, now: float) -> None:
         placements = self._log.agreed.placements
         if self.is_alone and request.seconds == ALONE_PROMISE_SECONDS:  # an upgrade asks for longer ones
-            if (own := self._voter.promise_alone(self._process, request, placements, now)) is not None:
+            own = self._voter.promise_alone(self._process, request, placements, now)
+            if own is not None:
                 self.holder.answer(self._process.name, own, now)
         elif (own := self._voter.promise(self._process, request, placements, now)) is not None:
             self._give_promise(self._process, own, request.seconds, now)
 
-    def _send_answers(self, answers: Iterable[Answer], now: float) -> None:
+    def _send_answers(self, answers: Iterable[AddressedResponse], now: float) -> None:
         for process, response in answers:
             self._give_promise(process, response, self._voter.hard_state.promise_seconds, now)
 
     def _give_promise(self, to: Process, response: PromiseResponse, seconds: float, now: float) -> None:
-        """Pass on a promise of at most `seconds`; one that is longer than the disk knows of waits for the disk."""
-        is_safe, is_own = seconds <= self._outbox.safe_promise_seconds, to.name == self._process.name
+        """Deliver a promise of at most `seconds`. If the disk records a shorter length, wait for the next save."""
+        is_safe = seconds <= self._outbox.safe_promise_seconds
+        is_own = to.name == self._process.name
         if is_own and is_safe:
             self.holder.answer(to.name, response, now)
         elif is_own:

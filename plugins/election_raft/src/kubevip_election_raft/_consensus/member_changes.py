@@ -1,8 +1,8 @@
-"""Adds and removes members as leader: voters one at a time (Raft thesis 4.1), guests at any time.
+"""Adds and removes members on the leader: voters one at a time (Raft thesis 4.1), non-voters at any time.
 
-In a group that organizes itself, a machine that asks and has proven its name becomes a guest, and `quorum` decides
-which of all members vote. A group whose members stand in a file does neither. In both kinds the leader replaces a
-voter whose machine was reinstalled, if `lost_disks` has the proof.
+In a self-organizing cluster, a machine that asks to join and has proven its name becomes a non-voter, and `quorum`
+chooses the voters. Neither happens if the configuration lists the members. In both kinds of cluster, the leader
+replaces a voter whose machine was reinstalled, if `lost_disks` has proof of that.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.choices import quorum
 from kubevip_election_raft._consensus.placing import Placing
 from kubevip_election_raft._consensus.state import recording
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.leader import NON_VOTER_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
@@ -24,7 +24,7 @@ from kubevip_election_raft._consensus.values.messages import MembersResponse
 
 
 class MemberChanges:
-    """Keeps the list of members for the time of one leadership.
+    """Maintains the list of members during one leadership.
 
     :param resign: ends that leadership, given the reason and the time.
     """
@@ -38,42 +38,50 @@ class MemberChanges:
         delays: quorum.Delays,
         resign: Callable[[str, float], None],
     ) -> None:
-        self._leader, self._roster, self._placing, self._voter = leader, roster, placing, voter
-        self._delays, self._resign = delays, resign
+        self._leader = leader
+        self._roster = roster
+        self._placing = placing
+        self._voter = voter
+        self._delays = delays
+        self._resign = resign
         self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
         self._review_at = -math.inf
         self._disk_review_at = -math.inf
         self._admitted_count = -1  # the count of introductions at the last search for applicants
 
     def propose_first_entry(self, now: float) -> None:
-        """Begin the term with the members as they are heard, or with an empty entry if the log has them so."""
+        """Begin the term with an entry that updates the members' records, or an empty entry if they are current."""
         records = self._voters_as_heard(now)
         is_first = self._leader.log.members()[0] == 0 and any(it.disk_id for it in records)  # new members need the list
         is_new = is_first or records != self._roster.records
         self._placing.propose(SetMembers(members=records) if is_new else NoOp(), now)
 
     def change(self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False) -> MembersResponse:
-        """Add or remove one member; the answer says why not, and whether to ask again.
+        """Add or remove one member. A refusal says why, and whether to retry.
 
-        :param stays: a member that is removed from the voters stays as a guest.
+        Voters change one at a time. After a change is committed, the next change waits for the longest promise, so that
+        no lease still depends on the previous voters. The voters that committed the change have reported that length.
+        Every lease needs a promise from at least one of them, so this also covers holders that the leader has never
+        heard from.
 
-        One change at a time: the next one is appended no sooner than the longest promise after the last was committed,
-        so that no lease is left that counts on the members before it. The voters that committed it said how long that
-        is: a lease needs the promise of one of them at least, also that of a holder that this leader never heard.
+        :param stays: a removed voter stays in the cluster as a non-voter.
         """
-        name, roster, timing = member.name, self._roster, self._leader.timing
-        is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # some groups may still move
+        name = member.name
+        roster = self._roster
+        timing = self._leader.timing
+        is_moving = now < self._placing.placer.next_batch_at + timing.promise_seconds  # some groups may still move
         if is_removal and name in self._placing.leaving_members:
             self._placing.leaving_members[name] = now
             if is_moving:
                 return self._groups_first
-        if is_removal and name in roster.guests:
-            return self._remove_guest(name, now)
+        if is_removal and name in roster.non_voters:
+            return self._remove_non_voter(name, now)
         if is_removal == (name not in roster.members):
             return evolve(refuse(f"{name} is {'no' if is_removal else 'a'} member already"), is_so=True)
         if is_removal and len(roster.members) == 1:
             return refuse(f"{name} is the last member")
-        if wait := self._seconds_until_next_change(now):
+        wait = self._seconds_until_next_change(now)
+        if wait:
             return refuse("another change of the members is still under way", wait)
         if not recording.permits_change(roster.cluster.recorded, self._leader.log, is_removal=is_removal):
             return refuse("the API server has not recorded the present voters yet", timing.heartbeat_seconds)
@@ -101,21 +109,25 @@ class MemberChanges:
         return self._set_voters(name, SetMembers(members=members, guests=guests), now)
 
     def _add_voter(self, member: MemberRecord, now: float) -> MembersResponse:
-        name, leader, roster = member.name, self._leader, self._roster
-        guest = roster.guests.get(name)
-        # The others may need its vote from the next moment on; without a log it might never learn of that (4.2.1).
-        if guest is not None and not (leader.has_just_answered(name, now) and leader.followers[name].has_caught_up):
+        name = member.name
+        leader = self._leader
+        roster = self._roster
+        non_voter = roster.non_voters.get(name)
+        # The quorum may need the new voter at once, and without a current log it might never learn that it votes
+        # (4.2.1).
+        if non_voter is not None and not (leader.has_just_answered(name, now) and leader.followers[name].has_caught_up):
             leader.ask_again(name)
             why = "has to catch up first" if leader.has_just_answered(name, now) else "does not answer"
             return refuse(f"{name} {why}", leader.timing.heartbeat_seconds)
-        heard = roster.peers[name].process if guest is not None else None
+        heard = roster.peers[name].process if non_voter is not None else None
         disk_id = heard.disk_id if heard is not None else member.disk_id or roster.introductions.disk_id_of(member, now)
         return self._set_voters(
-            name, SetMembers(members=(*roster.records, evolve(guest or member, disk_id=disk_id))), now
+            name, SetMembers(members=(*roster.records, evolve(non_voter or member, disk_id=disk_id))), now
         )
 
     def _set_voters(self, changed: str, command: SetMembers, now: float) -> MembersResponse:
-        unheard, count = [record.name for record in command.members if not record.disk_id], len(command.members)
+        unheard = [record.name for record in command.members if not record.disk_id]
+        count = len(command.members)
         if self._roster.process.disk_id and count - len(unheard) <= count // 2:
             why = f"{', '.join(unheard)} does not answer yet, and the others are no majority: start it first"
             return refuse(why, self._leader.timing.promise_seconds)
@@ -129,23 +141,24 @@ class MemberChanges:
     def _groups_first(self) -> MembersResponse:
         return refuse("its groups have to move to others first", self._leader.timing.promise_seconds)
 
-    # Guests
+    # Non-voters
 
-    def add_guests(self, guests: Iterable[MemberRecord], now: float) -> str:
-        """Add members that do not vote; return why not, or "". Nobody has to wait for it.
+    def add_non_voters(self, guests: Iterable[MemberRecord], now: float) -> str:
+        """Add non-voting members, which needs no waiting period. Return the reason for a refusal, or "".
 
-        The first one is refused while a voter runs a release that knows no guests.
+        The first non-voter is refused while any voter runs a release that does not support non-voters.
         """
         roster = self._roster
-        outdated = [name for name in roster.other_voters if not roster.introductions.knows_guests(name)]
-        if outdated and not roster.guests:
+        outdated = [name for name in roster.other_voters if not roster.introductions.supports_non_voters(name)]
+        if outdated and not roster.non_voters:
             return f"{', '.join(outdated)} has to run this release first: it may not know members that do not vote"
-        if new := tuple(record for record in guests if record.name not in roster.members):
+        new = tuple(record for record in guests if record.name not in roster.members)
+        if new:
             self._placing.propose(SetGuests(guests=new), now)
             self._leader.beat(now)
         return ""
 
-    def _remove_guest(self, name: str, now: float) -> MembersResponse:
+    def _remove_non_voter(self, name: str, now: float) -> MembersResponse:
         placing = self._placing
         if name not in placing.leaving_members and placing.placer.held[name]:
             placing.leaving_members[name] = now
@@ -159,20 +172,25 @@ class MemberChanges:
     # Disks and addresses
 
     def record_disks(self, now: float) -> None:
-        """Record a member's disk id when it is first heard, and its address when it has moved."""
-        roster, peers, log = self._roster, self._roster.peers, self._leader.log
-        since, long_since = now - self._leader.timing.promise_seconds, now - GUEST_SILENCE_SECONDS
+        """Record a member's disk id when the member is first heard from, and its address when it has moved."""
+        roster = self._roster
+        peers = self._roster.peers
+        log = self._leader.log
+        since = now - self._leader.timing.promise_seconds
+        long_since = now - NON_VOTER_SILENCE_SECONDS
         heard = [peers[name].process if peers[name].heard_at >= since else None for name in roster.other_voters]
-        heard += [peers[name].process if peers[name].heard_at >= long_since else None for name in roster.guests]
+        heard += [peers[name].process if peers[name].heard_at >= long_since else None for name in roster.non_voters]
         facts = (roster.records, roster.introductions.count, roster.introductions.have_stayed(now), heard)
-        if facts == self._recorded:  # at rest
+        if facts == self._recorded:  # nothing has changed
             return
-        if changed := self._find_changed_guests(now):
+        changed = self._find_changed_non_voters(now)
+        if changed:
             self._placing.propose(SetGuests(guests=changed), now)
         if self._leader.members_since == math.inf or log.members()[0] > log.commit:
             return  # one change at a time
         self._recorded = facts
-        if (records := self._voters_as_heard(now)) != roster.records:
+        records = self._voters_as_heard(now)
+        if records != roster.records:
             self._placing.propose(SetMembers(members=records), now)
 
     def replace_lost_disk(self, lost_disks: LostDisks, now: float) -> None:
@@ -186,21 +204,22 @@ class MemberChanges:
         if now < self._disk_review_at:
             return
         self._disk_review_at = now + self._delays.review_seconds
-        met = lost_disks.find_replacement(now, self._leader.find_longest_promise(now))
-        if met is None or self._seconds_until_next_change(now):
+        received = lost_disks.find_replacement(now, self._leader.find_longest_promise(now))
+        if received is None or self._seconds_until_next_change(now):
             return
         roster = self._roster
-        old = roster.records[roster.position_of(met.process.name)]
+        old = roster.records[roster.position_of(received.process.name)]
         new = evolve(old, disk_id=NO_DISK)
         if old.disk_id == NO_DISK:
-            said = next((it for it in met.introduction.records if it.name == old.name and it.has_address), old)
-            new = evolve(said, is_witness=old.is_witness, disk_id=met.process.disk_id)
+            reported = next((it for it in received.introduction.records if it.name == old.name and it.has_address), old)
+            new = evolve(reported, is_witness=old.is_witness, disk_id=received.process.disk_id)
         members = tuple(new if record is old else record for record in roster.records)
         self._set_voters(old.name, SetMembers(members=members), now)
 
     def _voters_as_heard(self, now: float) -> tuple[MemberRecord, ...]:
-        """Return the voters, with the disk ids that were heard, and the addresses of the voters that answer now."""
-        roster, records = self._roster, list[MemberRecord]()
+        """Return the records of the voters, updated with the disk ids and addresses that they have reported."""
+        roster = self._roster
+        records = list[MemberRecord]()
         for record in roster.records:
             peer = roster.peers.get(record.name)  # None: this leader
             process = roster.process if peer is None else peer.process
@@ -210,42 +229,44 @@ class MemberChanges:
             records.append(roster.introductions.located(record, process, now) if is_there else record)
         return tuple(records)
 
-    def _find_changed_guests(self, now: float) -> tuple[MemberRecord, ...]:
-        """Return the guests that have another disk, or listen elsewhere, than the log says."""
-        roster, changed = self._roster, list[MemberRecord]()
-        for name, record in roster.guests.items():
+    def _find_changed_non_voters(self, now: float) -> tuple[MemberRecord, ...]:
+        """Return new records for the non-voters whose disk id or address differs from the log."""
+        roster = self._roster
+        changed = list[MemberRecord]()
+        for name, record in roster.non_voters.items():
             peer = roster.peers[name]
-            if peer.process is not None and now - peer.heard_at <= GUEST_SILENCE_SECONDS:
+            if peer.process is not None and now - peer.heard_at <= NON_VOTER_SILENCE_SECONDS:
                 heard = roster.introductions.located(evolve(record, disk_id=peer.process.disk_id), peer.process, now)
                 if heard != record:
                     changed.append(heard)
         return tuple(changed)
 
-    # A group that organizes itself
+    # A cluster that organizes itself
 
     def organize(self, now: float) -> None:
-        """Admit the machines that ask, and make the next change of the voters; that may end this leadership."""
+        """Admit machines that ask to join, and make the next change of the voters. This may end the leadership."""
         roster = self._roster
-        if not roster.most_voters:
+        if not roster.max_voters:
             return
         if roster.introductions.count != self._admitted_count:
             self._admitted_count = roster.introductions.count
-            self.add_guests(self._find_asking(now), now)
+            self.add_non_voters(self._find_asking(now), now)
         if now < self._review_at and not self.passes_vote(roster.process.name, now):
             return
         is_idle = not self._seconds_until_next_change(now)
         if is_idle and recording.needs_new_entry(roster.cluster.recorded, self._leader.log):
             self._placing.propose(SetMembers(members=roster.records), now)
-        self._review_at, change = now + self._delays.review_seconds, self._next_change(now)
-        if change is not None and (change.votes or self._has_majority_without(change.name, now)):
+        self._review_at = now + self._delays.review_seconds
+        change = self._next_change(now)
+        if change is not None and (change.votes or self._has_quorum_without(change.name, now)):
             answer = self.change(MemberRecord(name=change.name), is_removal=not change.votes, stays=True, now=now)
             self._review_at = now + (answer.wait_seconds or self._leader.timing.promise_seconds)
 
     def passes_vote(self, name: str, now: float) -> bool:
-        """Return whether the voter `name` is being stopped, and has to pass its vote on first: the quorum needs it."""
+        """Return whether the voter `name` is stopping, and must first transfer its vote to preserve the quorum."""
         roster = self._roster
         offers = roster.offers if name == roster.process.name else roster.peers[name].offers
-        if not roster.most_voters or offers is None or not offers.is_leaving:
+        if not roster.max_voters or offers is None or not offers.is_leaving:
             return False
         voters = [self._describe(record, now) for record in roster.records]
         return name in quorum.list_passing(voters, self._delays) and self._next_change(now) is not None
@@ -253,33 +274,37 @@ class MemberChanges:
     def _find_asking(self, now: float) -> list[MemberRecord]:
         """Return the machines that ask to be members, and have proven their name or address."""
         asking = list[MemberRecord]()
-        for met in self._roster.introductions.newest(now):
-            name, said = met.process.name, met.introduction.guests or ()
-            record = next((record for record in said if record.name == name), None)
-            is_new = name not in self._roster.members and name not in self._roster.guests
-            if record is not None and is_new and met.source in ("", record.address):
-                asking.append(evolve(record, disk_id=met.process.disk_id, is_witness=False))
+        for received in self._roster.introductions.newest(now):
+            name = received.process.name
+            reported = received.introduction.guests or ()
+            record = next((record for record in reported if record.name == name), None)
+            is_new = name not in self._roster.members and name not in self._roster.non_voters
+            if record is not None and is_new and received.source in ("", record.address):
+                asking.append(evolve(record, disk_id=received.process.disk_id, is_witness=False))
         return asking
 
-    def _has_majority_without(self, name: str, now: float) -> bool:
-        """Return whether most of the other voters answer now. Else the group would stop when `name` loses its vote."""
-        own, others = self._roster.process.name, [voter for voter in self._roster.members if voter != name]
+    def _has_quorum_without(self, name: str, now: float) -> bool:
+        """Return whether a majority of the other voters responds. If not, demoting `name` would stop the cluster."""
+        own = self._roster.process.name
+        others = [voter for voter in self._roster.members if voter != name]
         return sum(voter == own or self._leader.has_just_answered(voter, now) for voter in others) > len(others) // 2
 
     def _next_change(self, now: float) -> quorum.Change | None:
-        members = [self._describe(record, now) for record in (*self._roster.records, *self._roster.guests.values())]
-        return quorum.next_change(members, self._roster.most_voters, self._delays)
+        members = [self._describe(record, now) for record in (*self._roster.records, *self._roster.non_voters.values())]
+        return quorum.next_change(members, self._roster.max_voters, self._delays)
 
     def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
         roster = self._roster
-        peer, follower = roster.peers.get(record.name), self._leader.followers.get(record.name)  # None: this leader
+        # None: this leader
+        peer = roster.peers.get(record.name)
+        follower = self._leader.followers.get(record.name)
         hung_since = follower.disk.hung_since if follower is not None else now  # a member cannot vote without its disk
         away_seconds = now - min(peer.alive_at, hung_since) if peer is not None else 0.0
-        is_here = away_seconds < GUEST_SILENCE_SECONDS and record.name not in self._placing.leaving_members
+        is_here = away_seconds < NON_VOTER_SILENCE_SECONDS and record.name not in self._placing.leaving_members
         offers = roster.offers if peer is None else peer.offers
         return quorum.Member(
             name=record.name,
-            votes=record.name not in roster.guests,
+            votes=record.name not in roster.non_voters,
             zone=record.zone,
             is_control_plane=record.is_control_plane,
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,

@@ -1,20 +1,21 @@
-"""A member of a raft group, without input or output: it takes messages and the time, and returns the work to do.
+"""The state machine of one cluster member. It takes messages and the time, and returns what to save and to send.
 
-It reads no clock, opens no socket, draws chance from the `rng` that it is given, and never waits. The caller
+A node does no I/O: it reads no clock, opens no socket, never waits, and takes random numbers from the given `rng`. The
+caller must do the following:
 
-1. calls `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name, always
-   with the `now` of one clock that goes on while the machine sleeps (CLOCK_BOOTTIME), read right before the call;
-2. may send `Ready.early` at once; writes the data of a Ready to stable storage, then sends `Ready.messages`, then calls
-   `saved` if there was anything to persist. It goes on with 1 meanwhile: no other Ready needs the disk before `saved`.
-   Messages go in any order, each at most once; any of them may be lost;
-3. looks at `state` after each Ready: it holds each of `holdings` while its `until` lies ahead;
-4. withdraws the groups in `leaving`, and calls `release` only when their addresses are gone.
+1. Call `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name. Read
+   `now` right before each call, from a clock that keeps running during suspend (CLOCK_BOOTTIME).
+2. Carry out each `Ready`. `Ready.early` may be sent at once. Write the data to stable storage, then send
+   `Ready.messages`, then call `saved` if there was any data. Continue with step 1 meanwhile: no other Ready needs the
+   disk before `saved` is called. Messages may be reordered or lost, but must be sent at most once.
+3. Read `state` after each Ready. The member holds each group in `holdings` until the holding's `until`.
+4. Withdraw the groups in `leaving`, and call `release` only when their addresses are gone.
 
-A node has these parts, each with its own state, and passes events between them:
+A node passes events between these parts, each of which has its own state:
 
-- the `Roster` knows the members, and `Raft` elects a leader among them and replicates the log;
-- the `Leases` ask for promises for the groups that the log places here, and give promises to others;
-- while it leads, `Placing` decides where groups go, and `MemberChanges` who the members are.
+- `Roster` knows the members. `Raft` elects a leader among them, and replicates the log.
+- `Leases` requests promises for the groups that the log places here, and gives promises to other members.
+- On the leader, `Placing` decides where groups go, and `MemberChanges` decides who the members are.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: No member can have missed so many terms: at one a millisecond they take a month and a half.
-MOST_TERMS_AHEAD = 2**32
+#: A message that is further ahead is ignored. At one term a millisecond, this many terms take a month and a half.
+MAX_TERMS_AHEAD = 2**32
 
 
 class Node:
@@ -75,33 +76,36 @@ class Node:
         seeds: Sequence[MemberRecord] = (),
         asks: bool = False,
         own: MemberRecord | None = None,
-        most_voters: int = 0,
+        max_voters: int = 0,
         has_certificates: bool = False,
     ) -> None:
-        """Start as a follower that keeps silent for one longest promise.
+        """Start as a follower that gives no vote and no promise until its earlier promises have expired.
 
-        :param members: names of all voters in the order that all of them share, while the log names none.
+        :param members: the names of the voters, in the same order on all members. Used until the log names the voters.
         :param saved: the state that the last run of this member left on its disk.
-        :param stands_first: stand before the others when the group forms; nothing more.
-        :param seeds: the details of `members` beyond their names.
-        :param asks: without state, vote only when it is known that no group exists (see `introductions`).
-        :param own: this member's own record, if it is not to be found in `seeds`: it asks to be a guest.
-        :param most_voters: so many vote at most in a group that organizes itself; 0: people say who votes.
+        :param stands_first: start an election before the other members when the cluster forms.
+        :param seeds: the full records of `members`.
+        :param asks: without state, vote only after it is known that no cluster exists (see `introductions`).
+        :param own: this member's record, if `seeds` does not have it. The member then asks to join as a non-voter.
+        :param max_voters: the maximum number of voters in a self-organizing cluster; 0 if the operator chooses them.
         :param has_certificates: members prove their names, so a reinstalled machine may rejoin without an operator.
         """
-        log, hard_state = Log(saved.snapshot, saved.entries), evolve(saved.hard_state, disk_id=process.disk_id)
+        log = Log(saved.snapshot, saved.entries)
+        hard_state = evolve(saved.hard_state, disk_id=process.disk_id)
         seeds = tuple(seeds) or tuple(MemberRecord(name=name) for name in members)
-        self.process, self.overload, self.delays = process, Overload(timing), DELAYS
-        self.roster = Roster(process, log, seeds, asks=asks, own=own, most_voters=most_voters)
+        self.process = process
+        self.overload = Overload(timing)
+        self.delays = DELAYS
+        self.roster = Roster(process, log, seeds, asks=asks, own=own, max_voters=max_voters)
         self.outbox = Outbox(saved.hard_state, log)  # a new disk id is saved with the first step
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
         self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
         self.leases = Leases(self.roster, log, self.voter, self.outbox, timing)
         self.lost_disks = LostDisks(self.roster, self.voter, now, has_certificates=has_certificates)
-        self.placing: Placing | None = None  # of leaders
-        self.member_changes: MemberChanges | None = None  # of leaders
+        self.placing: Placing | None = None  # only while this member leads
+        self.member_changes: MemberChanges | None = None  # only while this member leads
         self._awake_since = now
-        self._deadline: float | None = None  # None: to be worked out anew
+        self._deadline: float | None = None  # None: must be recomputed
         self._shown: SoftState | None = None
         self.raft.timer.position = [*members, process.name].index(process.name)  # last, if it is not listed
         self.raft.timer.form(self.voter.silent_until, stands_first=stands_first)
@@ -109,7 +113,7 @@ class Node:
         self.leases.count_on_agreed_voters(now)
 
     def continuation(self, now: float) -> Continuation:
-        """Return the state that the next version needs to go on as this member."""
+        """Return the state that the next version needs to continue as this member."""
         holder = self.leases.holder
         return Continuation(
             process=self.process,
@@ -124,7 +128,7 @@ class Node:
         )
 
     def resume(self, before: Continuation, now: float) -> None:
-        """Go on as the member that the previous version was. To be called first."""
+        """Continue as the member that the previous version was. Call this before any other method."""
         self.voter.resume(before.promised, before.silent_until)
         self.leases.holder.resume(before.round, before.released, before.promise_seconds)
         self.raft.timer.form(max(before.silent_until, now) + self.timing.promise_seconds, stands_first=False)
@@ -138,14 +142,19 @@ class Node:
     @property
     def state(self) -> SoftState:
         """The state for the caller; the same object as long as nothing changes."""
-        shown, holder, raft, roster = self._shown, self.leases.holder, self.raft, self.roster
+        shown = self._shown
+        holder = self.leases.holder
+        raft = self.raft
+        roster = self.roster
         if (
             shown is None
             or not (shown.holdings is holder.holdings and shown.leaving is holder.leaving)
             or not (
-                shown.agreed is raft.log.agreed and shown.members is roster.records and shown.guests is roster.guests
+                shown.agreed is raft.log.agreed
+                and shown.members is roster.records
+                and shown.non_voters is roster.non_voters
             )
-            or (shown.until, shown.met) != (holder.until, roster.introductions.count)
+            or (shown.until, shown.introduction_count) != (holder.until, roster.introductions.count)
             or (shown.role, shown.leader, shown.term) != (raft.role, raft.leader_name, raft.term)
         ):
             shown = self._shown = SoftState(
@@ -157,14 +166,14 @@ class Node:
                 until=holder.until,
                 agreed=raft.log.agreed,
                 members=roster.records,
-                guests=roster.guests,
-                met=roster.introductions.count,
+                non_voters=roster.non_voters,
+                introduction_count=roster.introductions.count,
             )
         return shown
 
     @property
     def deadline(self) -> float:
-        """When `tick` wants to be called, if nothing else happens before."""
+        """When the caller must call `tick`, unless another event comes first."""
         if self._deadline is None:
             placing_at = self.placing.deadline if self.placing is not None else math.inf
             self._deadline = min(self.leases.deadline, self.raft.deadline, placing_at)
@@ -172,7 +181,7 @@ class Node:
 
     @property
     def timing(self) -> Timing:
-        """The time spans in use: longer ones than configured while this member is overloaded."""
+        """The timing values in use: longer ones than configured while this member is overloaded."""
         return self.raft.timing
 
     @property
@@ -186,9 +195,9 @@ class Node:
         return self.roster.records
 
     @property
-    def guests(self) -> Mapping[str, MemberRecord]:
+    def non_voters(self) -> Mapping[str, MemberRecord]:
         """The members that do not vote, by name."""
-        return self.roster.guests
+        return self.roster.non_voters
 
     @property
     def epoch(self) -> int:
@@ -213,9 +222,11 @@ class Node:
     def tick(self, now: float) -> Ready:
         """Take the steps that are due."""
         self._begin_step(now)
-        leader, placing, member_changes = self.raft.leader, self.placing, self.member_changes
+        leader = self.raft.leader
+        placing = self.placing
+        member_changes = self.member_changes
         if leader is None or placing is None or member_changes is None:
-            self._found_group(now)
+            self._try_bootstrap(now)
             self.raft.tick(now)
             return self._finish_step(now)
         placing.find_unserved(self.leases.holder, now)
@@ -232,10 +243,7 @@ class Node:
         return self._finish_step(now)
 
     def receive_messages(self, sender: Process, messages: Iterable[wire.Message], now: float) -> Ready:
-        """Handle a batch of messages from `sender`, in any order, as one step: their consequences are drawn once.
-
-        Messages from non-members are ignored.
-        """
+        """Handle a batch of messages from `sender` as one step. Ignore messages from non-members."""
         self._begin_step(now)
         for message in messages:
             self._receive(sender, message, now)
@@ -253,7 +261,7 @@ class Node:
         return self._finish_step(now)
 
     def saved(self, ready: Ready, now: float) -> Ready:
-        """Note that the data of `ready` is on disk: only now it counts for a majority."""
+        """Record that the data of `ready` is on disk. Only saved data counts towards a majority."""
         self._begin_step(now)
         self.outbox.note_saved(ready, now)
         self.leases.on_saved(now)
@@ -261,16 +269,13 @@ class Node:
         return self._finish_step(now)
 
     def disconnected(self, peer: str, now: float) -> Ready:
-        """Note that a connection with `peer` ended. It may have died, or not: no promise gets shorter."""
+        """Handle the end of a connection with `peer`. The peer may still run, so no promise is shortened."""
         self._begin_step(now)
         self.raft.on_disconnected(peer, now)
         return self._finish_step(now)
 
     def suspended(self, now: float) -> Ready:
-        """End all holdings because the machine slept: their addresses may have answered without being watched.
-
-        Leadership ends as well.
-        """
+        """End all holdings and the leadership after a suspend, because the addresses may have been up unsupervised."""
         self._awake_since = now
         self._begin_step(now)
         self.leases.holder.end_all(now)
@@ -288,27 +293,30 @@ class Node:
         request: int = 0,
         promise_seconds: float = 0.0,
     ) -> Ready:
-        """Set the groups that this member would hold, and how fit it is for each.
+        """Set the groups that this member is willing to hold, and its fitness for each.
 
-        A member with subgroups has to call this again after an introduction, and when the voters have changed.
+        A member with subgroups must call this again after an introduction, and when the voters have changed.
 
-        :param is_leaving: the member is to keep only the groups that nobody else takes.
-        :param promise_seconds: the least length of promises to this member. Its holdings end when that gets longer.
-        :param request: not 0: the leader answers with an OffersResponse that repeats it.
+        :param is_leaving: the member wants to keep only the groups that no other member takes.
+        :param promise_seconds: the minimum length of promises to this member. Raising it ends the current holdings.
+        :param request: if not 0, the leader replies with an OffersResponse that repeats this number.
         """
         self._begin_step(now)
-        self._awake_since = now  # a first offer moves its turn to stand into the past, which is no lateness
-        raft, roster, spent = self.raft, self.roster, self.leases.find_spent(self.leases.holder.released)
+        self._awake_since = now  # a first offer moves the election timer into the past; that is not a delay
+        raft = self.raft
+        roster = self.roster
+        spent = self.leases.find_spent(self.leases.holder.released)
         offers = add_parents(offers, may_split=roster.may_split)
         marked = tuple(
             [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
         )
-        if marked and not roster.offers.offers:  # starting its groups kept it busy, which says nothing of holding them
+        if marked and not roster.offers.offers:  # delays while groups were starting do not indicate overload
             self.overload.forget()
             self._note_lateness(0.0, now)
         self.leases.holder.ask_for_at_least(promise_seconds, now)
         self._set_offers(evolve(roster.offers, offers=marked, is_leaving=is_leaving))
-        was_candidate, raft.timer.fitness = raft.timer.is_candidate, roster.own_fitness
+        was_candidate = raft.timer.is_candidate
+        raft.timer.fitness = roster.own_fitness
         if self.placing is not None:
             self.placing.place_and_send(now)
         elif was_candidate and not raft.timer.is_candidate and raft.role is not Role.FOLLOWER:
@@ -320,8 +328,8 @@ class Node:
     def check_readiness(self, now: float) -> Ready:
         """Test whether this member could get promises, and tell the leader if it could not. To be called regularly."""
         self._begin_step(now)
-        self.leases.try_voters()
-        if self.raft.leader_name is None:  # without a quorum nobody gets promises, which says nothing of this member
+        self.leases.probe_voters()
+        if self.raft.leader_name is None:  # without a quorum no member gets promises; that is not this one's fault
             self.leases.readiness.excuse(now)
         lacks_quorum = self.leases.readiness.has_failed(now)
         if lacks_quorum != self.roster.offers.lacks_quorum:
@@ -331,24 +339,25 @@ class Node:
     def release(self, groups: Iterable[str], now: float) -> Ready:
         """Give back the promises for `groups`: their addresses are withdrawn."""
         self._begin_step(now)
-        spent, offers = self.leases.find_spent(self.leases.release(groups, now)), self.roster.offers
+        spent = self.leases.find_spent(self.leases.release(groups, now))
+        offers = self.roster.offers
         if any(group in offers.by_group for group in spent):
-            seconds = self.leases.holder.least_seconds
+            seconds = self.leases.holder.min_promise_seconds
             return self.offer(offers.offers, now, is_leaving=offers.is_leaving, promise_seconds=seconds)
         return self._finish_step(now)
 
     def release_leaving(self, groups: Iterable[str], now: float) -> Ready:
-        """Give back the `groups` that are in `state.leaving` still; others are held again by now."""
+        """Release those `groups` that are still in `state.leaving`. The other groups are held again by now."""
         return self.release([group for group in groups if group in self.leases.holder.leaving], now)
 
     def lengthen(self, seconds: float, now: float) -> Ready:
-        """Ask for promises of at least so many seconds from now on; 0 for as long as usual."""
+        """Request promises of at least `seconds` from now on; 0 restores the usual length."""
         self._begin_step(now)
         self.leases.holder.lengthen(seconds, now)
         return self._finish_step(now)
 
     def set_timing(self, timing: Timing, now: float) -> Ready:
-        """Go on with other time spans. This is always safe; no lease lapses by way of `Timing.towards`."""
+        """Switch to another timing. This is always safe. To keep all leases, switch to `Timing.towards` first."""
         self._begin_step(now)
         self.overload = Overload(timing)
         self.voter.set_usual_seconds(timing.promise_seconds, now)
@@ -372,7 +381,7 @@ class Node:
     def decide(
         self, request: wire.MoveRequest | wire.MembersRequest, now: float
     ) -> wire.MoveResponse | wire.MembersResponse:
-        """Answer a request to the leader; if this member leads no more, the sender may ask again soon."""
+        """Handle a request to the leader. If this member no longer leads, the response asks the sender to retry."""
         if isinstance(request, wire.MembersRequest):
             answer = self.change_members(request.member, is_removal=request.is_removal, now=now)
             return evolve(answer, request=request.request)
@@ -381,7 +390,7 @@ class Node:
         return wire.MoveResponse(request=request.request, refusal=refusal, wait_seconds=wait_seconds)
 
     def answer_leaving(self, name: str, request: int, now: float) -> wire.OffersResponse | None:
-        """Tell a member that is being stopped what it has to wait for; None if this member does not lead."""
+        """Return the response that tells a stopping member what to wait for; None if this member does not lead."""
         if self.placing is None or self.member_changes is None:
             return None
         kept = self.placing.placer.count_kept(name)
@@ -405,7 +414,7 @@ class Node:
     # Events of raft
 
     def on_members_changed(self) -> None:
-        """Fit the leases to the new members."""
+        """Adjust the leases to the new members."""
         self.leases.follow_members()
 
     def on_committed(self, before: GroupState, groups: Collection[str], now: float) -> None:
@@ -437,11 +446,11 @@ class Node:
     def _receive(self, sender: Process, message: wire.Message, now: float) -> None:
         """Check the sender of a message, and pass the message on if it counts."""
         peer = self.roster.peers.get(sender.name)
-        is_far_ahead = getattr(message, "term", 0) > self.raft.term + MOST_TERMS_AHEAD  # no term would be left
+        is_far_ahead = getattr(message, "term", 0) > self.raft.term + MAX_TERMS_AHEAD  # it could exhaust the terms
         if self.voter.promises.is_dead(sender):
             return
         if peer is None or not self.roster.is_known(sender):
-            # A leader is followed that only the newest list leaves out, because that list may never be agreed (4.1).
+            # Follow a leader even if the newest list omits it, because that list may never be committed (4.1).
             is_append = isinstance(message, wire.AppendEntries | wire.InstallSnapshot)  # an older term gets a refusal
             if is_append and not is_far_ahead and self.roster.may_lead(sender):
                 self._dispatch(sender, message, now)
@@ -459,7 +468,8 @@ class Node:
             self._dispatch(sender, message, now)
 
     def _dispatch(self, sender: Process, message: wire.Message, now: float) -> None:
-        raft, leases = self.raft, self.leases
+        raft = self.raft
+        leases = self.leases
         match message:  # the messages of a heartbeat first
             case wire.AppendEntries() | wire.InstallSnapshot():
                 if raft.on_append(sender, message, now):
@@ -478,10 +488,10 @@ class Node:
                     ReceivedIntroduction(process=sender, introduction=message, source="", at=now), now
                 )
             case wire.PreVoteRequest():
-                self._found_group(now)
+                self._try_bootstrap(now)
                 raft.on_pre_vote(sender, message, now)
             case wire.VoteRequest():
-                self._found_group(now)
+                self._try_bootstrap(now)
                 raft.on_vote(sender, message, now)
             case wire.PreVoteResponse() | wire.VoteResponse():
                 self._on_vote_response(sender, message, now)
@@ -497,7 +507,8 @@ class Node:
                 assert_never(message)
 
     def _on_vote_response(self, sender: Process, message: wire.PreVoteResponse | wire.VoteResponse, now: float) -> None:
-        peer, placing = self.roster.peers[sender.name], self.placing
+        peer = self.roster.peers[sender.name]
+        placing = self.placing
         known = peer.offers
         self.raft.on_vote_response(sender, message, now)
         if placing is not None and known is not None and peer.offers is not known:  # a late vote, with newer offers
@@ -512,7 +523,8 @@ class Node:
             self.raft.succeed_leader(self.raft.timer.first_successor, now)
 
     def _on_offers(self, name: str, offers: wire.Offers, now: float) -> None:
-        peer, own = self.roster.peers[name], self.roster.offers
+        peer = self.roster.peers[name]
+        own = self.roster.offers
         if peer.offers is None and name in self.members and len(own.offers) > OFFERS_PER_VOTE:
             self.outbox.send((name,), own)  # it has just started, and needs them if it comes to lead
         if peer.learn(offers) and self.placing is not None:
@@ -520,18 +532,18 @@ class Node:
         if offers.request and (answer := self.answer_leaving(name, offers.request, now)) is not None:
             self.outbox.send((name,), answer)
 
-    def _on_introduction(self, met: ReceivedIntroduction, now: float) -> None:
-        if self.raft.on_introduction(met, now):
+    def _on_introduction(self, received: ReceivedIntroduction, now: float) -> None:
+        if self.raft.on_introduction(received, now):
             self.leases.count_on_agreed_voters(now)
 
-    def _found_group(self, now: float) -> None:
-        if self.raft.found_group(now):
+    def _try_bootstrap(self, now: float) -> None:
+        if self.raft.bootstrap(now):
             self.leases.count_on_agreed_voters(now)
 
     # Each step
 
     def _begin_step(self, now: float) -> None:
-        """End expired leases and leadership before anything else, however long the process did not run."""
+        """End expired leases and an expired leadership first, because the process may have been paused."""
         self._note_lateness(now - max(self.deadline, self._awake_since), now)
         self.leases.expire(now)
         if self.placing is not None:
@@ -539,14 +551,15 @@ class Node:
             self.raft.check_quorum(now)
 
     def _finish_step(self, now: float) -> Ready:
-        """Send the requests and answers that became due meanwhile, and hand out the caller's work."""
+        """Queue the requests and responses that have become due, and return the caller's work."""
         self.leases.send_due(now)
         self._deadline = None
-        return self.outbox.hand_out(self.voter.hard_state, now)
+        return self.outbox.take_ready(self.voter.hard_state, now)
 
     def _note_lateness(self, seconds: float, now: float) -> None:
-        """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
-        if is_changed := self.overload.record_delay(seconds, now):
+        """Record that a step runs `seconds` late. A member that is repeatedly late switches to longer promises."""
+        is_changed = self.overload.record_delay(seconds, now)
+        if is_changed:
             self._use_timing(self.overload.timing)
         if is_changed or self.outbox.is_saving or self.roster.offers.is_overloaded:
             self._report_overload(now)
@@ -556,7 +569,7 @@ class Node:
         self.leases.set_timing(timing)
 
     def _report_overload(self, now: float) -> None:
-        """Say in the offers whether this member or its disk is too slow: then the leader prefers other members."""
+        """Mark the offers if this member or its disk is too slow, so that the leader prefers other members."""
         self.outbox.watch_disk(now)
         is_overloaded = self.overload.is_active or self.outbox.is_on_probation
         if is_overloaded != self.roster.offers.is_overloaded:
@@ -565,9 +578,9 @@ class Node:
                 self.placing.place_soon(now)
 
     def _set_offers(self, offers: wire.Offers) -> None:
-        """Make changed `offers` the next version, and send them to voters that would not learn them in an election."""
+        """Store changed offers under the next version, and send them to voters that would not get them with a vote."""
         roster = self.roster
         if offers != roster.offers:
             roster.offers = evolve(offers, version=roster.offers.version + 1)
-            if len(offers.offers) > OFFERS_PER_VOTE or roster.is_guest:  # the next leader has to know them
+            if len(offers.offers) > OFFERS_PER_VOTE or roster.is_non_voter:  # the next leader has to know them
                 self.outbox.send([name for name in roster.other_voters if name != self.raft.leader_name], roster.offers)

@@ -1,4 +1,4 @@
-"""Places groups by entries of the log, as leader: finds the live members, and asks `placement` where groups go."""
+"""The leader's side of placement: finds the live members, asks `placement` where groups go, and logs the result."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kubevip_election_raft._consensus.choices.subgroups import select_offers
 from kubevip_election_raft._consensus.choices.watchdog import REVIEW_SECONDS, Watchdog
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Promises
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.leader import NON_VOTER_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import (
@@ -29,21 +29,23 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.messages import Offer, SplitOffers
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 
-#: For so long a group that is placed for the first time waits for a preferred member.
+#: A new group waits this many heartbeats for the offer of a preferred member.
 PREFER_HEARTBEATS = 10
 
-#: A removal that is not requested again for so long, beyond a promise, was given up: the member may hold again.
+#: A removal counts as abandoned if it is not requested again within a promise plus this time. The member may then hold
+#: groups again.
 ABANDONED_SECONDS = 4.0
 
-#: The offers of a witness; one object, so that it is looked at once.
+#: The offers of a witness. Always the same object, so that the placer examines it only once.
 _NOTHING: Mapping[str, Offer] = {}
 
 
 class Placing:
-    """Places groups for the time of one leadership. `leaving_members` are to be removed, once their groups have moved.
+    """Places groups during one leadership. `leaving_members` will be removed once their groups have moved.
 
     :param append: appends a command to the log, at the given time.
-    :param promises: those of the leader's own voter. They show who is dead, and who asks for its groups.
+    :param promises: the promises of the leader's own voter. They show which processes are dead, and which request their
+        groups.
     """
 
     def __init__(
@@ -54,10 +56,13 @@ class Placing:
         promises: Promises,
         now: float,
     ) -> None:
-        self._leader, self._roster, self._append = leader, roster, append
+        self._leader = leader
+        self._roster = roster
+        self._append = append
         self._promises = promises
         self.watchdog = Watchdog(now)
-        self._spreader, heartbeat_seconds = Spreader(), leader.timing.heartbeat_seconds
+        self._spreader = Spreader()
+        heartbeat_seconds = leader.timing.heartbeat_seconds
         self.placer = Placer(
             own=roster.process.name,
             order=(),
@@ -65,23 +70,25 @@ class Placing:
             prefer_seconds=PREFER_HEARTBEATS * heartbeat_seconds,
         )
         self.leaving_members: dict[str, float] = {}  # with the time of the last request
-        self._excused_until = now  # the leader's lateness until then is left out of the silence of followers
-        self._silence_at: float | None = None  # when a holder is silent, unless it is heard before; None: not known
+        self._excused_until = now  # until then, the leader's own delays have been credited to the followers
+        self._silence_at: float | None = None  # when the first holder will count as silent; None: must be recomputed
         self.placer.record_placement(leader.log.agreed.placements)
         for entry in leader.log.between(leader.log.commit, leader.log.last_index):
             self.placer.record_placement(entry.placements)
         for name, peer in roster.peers.items():  # a peer that was never heard gets some time to be heard
-            peer.alive_at = now if peer.heard_at == -math.inf or name in roster.guests else peer.heard_at
-            peer.here_since, peer.placed_at = math.inf, now
+            peer.alive_at = now if peer.heard_at == -math.inf or name in roster.non_voters else peer.heard_at
+            peer.here_since = math.inf
+            peer.placed_at = now
 
     @property
     def deadline(self) -> float:
-        """When the leader has to look again where groups are: a holder may be dead then."""
+        """When the leader must review the placements next, for example because a holder may be dead by then."""
         if self._silence_at is None:
-            placer, peers = self.placer, self._roster.peers.items()
+            placer = self.placer
+            peers = self._roster.peers.items()
             holders = [(name, peer) for name, peer in peers if placer.held.get(name) and name not in placer.gone]
             self._silence_at = min([self._silent_at(*holder) for holder in holders], default=math.inf)
-        return min(self.placer.look_at, self._silence_at)
+        return min(self.placer.review_at, self._silence_at)
 
     def tick(self, now: float) -> None:
         """Place groups if that is due, or if members have come or gone."""
@@ -90,28 +97,31 @@ class Placing:
                 del self.leaving_members[name]
                 self.place_soon(now)
         if self._silence_at is not None and now + self._leader.timing.heartbeat_seconds >= self._silence_at:
-            self._silence_at = None  # holders that were heard since it was worked out are silent later: no alarm
+            self._silence_at = None  # recompute it, because holders have probably responded since
         if now >= self.deadline or self._find_gone(now) != self.placer.gone:
             self.place_and_send(now)
 
     def place_soon(self, now: float) -> None:
         """Decide where groups go with the next tick, which is due at once."""
-        self.placer.look_at = min(self.placer.look_at, now)
+        self.placer.review_at = min(self.placer.review_at, now)
 
     def place(self, now: float) -> bool:
         """Decide where groups go; return whether anything was decided."""
-        placer, roster = self.placer, self._roster
-        placer.order, placer.gone, self._silence_at = (*roster.members, *roster.guests), self._find_gone(now), None
+        placer = self.placer
+        roster = self._roster
+        placer.order = (*roster.members, *roster.non_voters)
+        placer.gone = self._find_gone(now)
+        self._silence_at = None
         placer.unserved = self.watchdog.overdue
         live = self._find_live_members(now)
-        decided = placer.decide(live, lambda process: self._why_gone(process, now), now)
-        if roster.most_voters:
+        decided = placer.decide(live, lambda process: self._explain_absence(process, now), now)
+        if roster.max_voters:
             decided = decided or self._spreader.decide(placer, live, now)
             soonest = now + self._leader.timing.heartbeat_seconds
-            placer.look_at = min(placer.look_at, max(self._spreader.look_at, soonest))
+            placer.review_at = min(placer.review_at, max(self._spreader.review_at, soonest))
         self._propose_all(split(decided), now)
         if decided and any(member.split.parents for member in live.values()):  # `select_offers` may choose others now
-            placer.look_at = min(placer.look_at, now + self._leader.timing.heartbeat_seconds)
+            placer.review_at = min(placer.review_at, now + self._leader.timing.heartbeat_seconds)
         return bool(decided)
 
     def place_and_send(self, now: float) -> None:
@@ -122,8 +132,8 @@ class Placing:
     def move(self, group: str, to: str, now: float) -> str:
         """Place `group` on the member `to`; return why not, or "" when it is decided."""
         roster = self._roster
-        if to not in roster.members and to not in roster.guests:
-            return f"{to} is not a member (members: {', '.join((*roster.members, *roster.guests))})"
+        if to not in roster.members and to not in roster.non_voters:
+            return f"{to} is not a member (members: {', '.join((*roster.members, *roster.non_voters))})"
         if to in roster.witnesses:
             return f"{to} is a witness: it votes, but never holds an address"
         live = self._find_live_members(now)
@@ -137,9 +147,9 @@ class Placing:
         return refusal
 
     def propose(self, command: Command, now: float) -> None:
-        """Append a decision, and count with the placements in it from now on; it is sent with the next round."""
+        """Append a command, and treat its placements as current from now on. It is sent with the next round."""
         placements = self._append(command, now).placements
-        self._silence_at = None  # others hold from now on
+        self._silence_at = None  # the set of holders has changed
         self.placer.record_placement(placements)
         for placement, _ in groupby(placements.values()):
             if placement is not None and (peer := self._roster.peers.get(placement.process.name)) is not None:
@@ -160,7 +170,7 @@ class Placing:
         placements: Mapping[str, Placement] = {} if is_silent else self._leader.log.agreed.placements
         for placement, groups in groupby(placements, placements.__getitem__):
             process = placement.process
-            if self._why_gone(process, now):
+            if self._explain_absence(process, now):
                 continue  # its groups move anyway
             is_own = process == self._roster.process
             unheld = frozenset(holder.list_unheld(now) if is_own else self._roster.peers[process.name].unheld)
@@ -169,10 +179,10 @@ class Placing:
             self.place_soon(now)
 
     def _lacks_lease(self, group: str, process: Process, unheld: frozenset[str], now: float) -> bool:
-        """Return whether `process` does not ask for a group, or says that it asks in vain.
+        """Return whether `process` does not request a group, or reports that its requests fail.
 
-        The leader is a voter, so it sees the requests itself, and need not rely on a member that may be broken. A
-        promise that has just run out still counts, because a late leader may not have read the next request yet.
+        The leader is a voter, so it sees the requests itself, and does not rely on a member that may be broken. A
+        promise that has just expired still counts, because a delayed leader may not have read the next request yet.
         """
         promised_to = self._promises.holder(group, now - REVIEW_SECONDS)
         if promised_to is None:
@@ -182,25 +192,27 @@ class Placing:
     # Live members
 
     def excuse_followers(self, now: float) -> None:
-        """Leave the time by which this leader's heartbeat is late out of its followers' silence: it has not asked them.
+        """Do not count followers as silent for the time by which this leader's own heartbeat is late.
 
-        Otherwise a busy leader would take their groups, and be busier still.
+        Otherwise a busy leader would move their groups, and become even busier.
         """
         if now <= self._leader.beat_at + self._leader.timing.ask_seconds:
             return
-        since, peers = max(self._leader.beat_at, self._excused_until), self._roster.peers
+        since = max(self._leader.beat_at, self._excused_until)
+        peers = self._roster.peers
         for name in peers.keys() - self._find_gone(since):
             peer = peers[name]
             peer.alive_at = min(peer.alive_at + now - since, now)
             peer.placed_at = min(max(peer.placed_at, peer.heard_at) + now - since, now)
-        self._excused_until, self._silence_at = now, None
+        self._excused_until = now
+        self._silence_at = None
 
     def _find_live_members(self, now: float) -> Mapping[str, LiveMember]:
-        """Return the members that are there and have sent their offers, by name; this leader first."""
+        """Return the live members that have sent their offers, by name. This leader comes first."""
         roster = self._roster
         live = {roster.process.name: LiveMember.of(roster.process, roster.offers)}
         for name, peer in roster.peers.items():
-            if peer.process is not None and peer.offers is not None and not self._why_gone(peer.process, now):
+            if peer.process is not None and peer.offers is not None and not self._explain_absence(peer.process, now):
                 live[name] = LiveMember.of(peer.process, peer.offers)
         for name in self.leaving_members.keys() & live.keys():
             live[name] = evolve(live[name], is_leaving=True)
@@ -208,22 +220,23 @@ class Placing:
             if follower.disk.is_on_probation and name in live:
                 live[name] = evolve(live[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
         for name, member in live.items():
-            if (failed_at := max(member.failed_at, self.watchdog.failed_at(member.process))) > -math.inf:
+            failed_at = max(member.failed_at, self.watchdog.failed_at(member.process))
+            if failed_at > -math.inf:
                 live[name] = evolve(member, failed_at=failed_at, is_overloaded=True)
         for name in roster.witnesses & live.keys():  # the log decides, not the member's own file
             live[name] = evolve(live[name], offers=_NOTHING, preferring=(), split=SplitOffers())
         return select_offers(live, self.placer.wanted)
 
     def _find_gone(self, now: float) -> frozenset[str]:
-        """Return the members that are not there."""
+        """Return the members that are silent or dead."""
         return frozenset(
             name
             for name, peer in self._roster.peers.items()
             if self._silent_at(name, peer) <= now or (peer.process is not None and self._promises.is_dead(peer.process))
         )
 
-    def _why_gone(self, process: Process, now: float) -> str:
-        """Say why `process` is not there; "" when it is, or may be."""
+    def _explain_absence(self, process: Process, now: float) -> str:
+        """Return the reason why `process` is gone, or "" if it may still be running."""
         own = self._roster.process
         if process.name == own.name:
             return "" if process == own else _why_replaced(process, own)
@@ -237,21 +250,21 @@ class Placing:
         return f"{process.name} is silent" if now >= self._silent_at(process.name, peer) else ""
 
     def _silent_at(self, name: str, peer: Peer) -> float:
-        """Return when a holder is taken for dead, if it is not heard before: its lease is over, its promises nearly.
+        """Return when a silent holder counts as dead: after its lease has ended, just before its promises end.
 
-        So its group is placed elsewhere, and asked for, by the time at which the voters are free. A guest answers
-        heartbeats seldom, but asks for its groups all the time.
+        So the next holder is already waiting at the voters when the promises end. A non-voter gets few heartbeats, so
+        its promise requests serve as its sign of life while it holds groups.
         """
         promise_seconds = max(self._leader.timing.promise_seconds, peer.promise_seconds)
         timeout = (promise_seconds / CLOCK_RATIO + promise_seconds) / 2
-        if name not in self._roster.guests:
+        if name not in self._roster.non_voters:
             return peer.alive_at + timeout
-        silent_at = peer.alive_at + GUEST_SILENCE_SECONDS
+        silent_at = peer.alive_at + NON_VOTER_SILENCE_SECONDS
         return min(silent_at, max(peer.heard_at, peer.placed_at) + timeout) if self.placer.held[name] else silent_at
 
 
 def _why_replaced(before: Process, after: Process) -> str:
-    """Say why a name has another process: a new disk, a restart, or a reopened election."""
+    """Report why a name has another process: a new disk, a restart, or a reopened election."""
     if before.disk_id != after.disk_id:
         return f"{before.name} was reinstalled"
     is_same_process = 0 < before.incarnation // OPENINGS_PER_PROCESS == after.incarnation // OPENINGS_PER_PROCESS

@@ -1,8 +1,8 @@
-"""Raft itself: elects a leader, and keeps the log of one member equal to the leader's (Raft thesis 3, 4.1, 5, 9.6).
+"""Raft itself: leader election and log replication for one member (Raft thesis 3, 4.1, 5, 9.6).
 
-FOLLOWER -> PRE_CANDIDATE (asks whether it would be elected; 9.6) -> CANDIDATE -> LEADER. A leader that a majority does
-not answer is one no more (CheckQuorum, 6.2). Nothing here knows of groups or promises: a `RaftEvents` hears of commits
-and of changes of the leadership. `state.leader` has the leader's side of replication.
+The roles are FOLLOWER -> PRE_CANDIDATE (asks whether it would win; 9.6) -> CANDIDATE -> LEADER. A leader steps down
+when no majority responds (CheckQuorum, 6.2). This module knows nothing about groups or promises. It reports commits and
+changes of leadership to a `RaftEvents`. `state.leader` has the leader's side of replication.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.state.election_timer import Ballot, ElectionTimer
 from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.leader import NON_VOTER_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
@@ -42,43 +42,48 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._consensus.values.sizes import MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS, OFFERS_PER_VOTE
+from kubevip_election_raft._consensus.values.sizes import MAX_COMMITTED_ENTRIES, MAX_COMMITTED_GROUPS, OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
 
 
 class RaftEvents(Protocol):
-    """Hears of the events of a `Raft`, each in the moment in which it happens."""
+    """Receives the events of a `Raft` synchronously, as they happen."""
 
     def on_members_changed(self) -> None:
         """The roster was updated."""
 
     def on_committed(self, before: GroupState, groups: Collection[str], now: float) -> None:
-        """The agreed state of the log has changed from `before`; `groups` may be placed differently."""
+        """The committed state of the log has changed from `before`; `groups` may be placed differently."""
 
     def on_elected(self, leader: Leader, now: float) -> None:
         """This member leads; the receiver proposes the first entry of the term, and sends it."""
 
     def on_deposed(self, now: float) -> None:
-        """This member leads no more."""
+        """This member is no longer the leader."""
 
 
 class Raft:
-    """The role of one member, and its steps in elections and as a follower.
+    """The role of one member, and its behavior in elections and as a follower.
 
-    `leader` is the state of its own leadership, if it leads. `stood_at`: when it last began to ask for votes.
+    `leader` is the state of its own leadership, or None. `stood_at` is the time at which it last started an election.
     """
 
     def __init__(
         self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, events: RaftEvents, timing: Timing, rng: Random
     ) -> None:
-        self._roster, self.log, self._voter, self._outbox, self._events = roster, log, voter, outbox, events
-        self._name, self.timing = roster.process.name, timing
+        self._roster = roster
+        self.log = log
+        self._voter = voter
+        self._outbox = outbox
+        self._events = events
+        self._name = roster.process.name
+        self.timing = timing
         self.timer = ElectionTimer(self._name, timing, rng)
         self.role = Role.FOLLOWER
         self.leader_name: str | None = None
         self.leader: Leader | None = None
         self._resigned_term = -1  # the leader of this term said that it leads no more
-        self._is_succession = False  # whether this candidate stands because the leader is known to be gone
+        self._is_succession = False  # whether this candidate runs because the leader is known to be gone
         self._ballot = Ballot((), 0.0)
         self.stood_at = self._give_up_at = 0.0
 
@@ -88,7 +93,7 @@ class Raft:
         return self._voter.hard_state.term
 
     def set_timing(self, timing: Timing) -> None:
-        """Use other time spans from now on."""
+        """Use other timing values from now on."""
         self.timing = self.timer.timing = timing
         if self.leader is not None:
             self.leader.set_timing(timing)
@@ -104,18 +109,18 @@ class Raft:
             moment = min(self.timer.due, self._leader_lost_at)
         else:
             is_waiting = self.role is Role.PRE_CANDIDATE and len(self._ballot.granted) + 1 >= self._roster.quorum
-            moment = min(self._ballot.ask_at, self._give_up_at, self._free_at if is_waiting else math.inf)
-        return moment if self._voter.is_entitled else min(moment, self._found_at)
+            moment = min(self._ballot.ask_at, self._give_up_at, self._vote_free_at if is_waiting else math.inf)
+        return moment if self._voter.can_vote else min(moment, self._bootstrap_at)
 
     def tick(self, now: float) -> None:
         """Take the step of an election that is due; not for leaders."""
         if self.role is Role.FOLLOWER:
             if now >= self.timer.due:
-                self._stand(now)
+                self._start_pre_vote(now)
             elif now >= self._leader_lost_at:
                 self._follow(None, now)
         elif now < self._give_up_at:
-            self._ask(now)
+            self._request_votes(now)
         elif self.role is Role.CANDIDATE and self._outbox.is_saving:
             self._give_up_at = now + self.timing.heartbeat_seconds  # its own vote may be the only one that it lacks
         else:
@@ -133,25 +138,25 @@ class Raft:
 
     @property
     def _leader_lost_at(self) -> float:
-        """When a guest knows of no leader any more, unless it hears it before; voters stand for leader by then."""
-        leader = self._roster.peers.get(self.leader_name or "") if self._roster.is_guest else None
-        return leader.heard_at + GUEST_SILENCE_SECONDS if leader is not None else math.inf
+        """When a non-voter forgets a silent leader. By that time the voters have started an election."""
+        leader = self._roster.peers.get(self.leader_name or "") if self._roster.is_non_voter else None
+        return leader.heard_at + NON_VOTER_SILENCE_SECONDS if leader is not None else math.inf
 
     @property
-    def _free_at(self) -> float:
-        """When this member's own voter is free to vote for it; a time in the past if it is."""
+    def _vote_free_at(self) -> float:
+        """When this member may vote for itself; a time in the past if it may now."""
         return self._voter.free_at(self._name)
 
     # Members
 
     def update_members(self) -> None:
-        """Update the roster, and with it whether this member votes and stands, and whom it leads."""
+        """Update the roster, this member's right to vote and to be a candidate, and the leader's followers."""
         roster = self._roster
         roster.update()
-        if not roster.is_behind:  # a peer's list says whom to hear, and not who has a vote
-            self._voter.is_entitled = roster.may_vote
+        if not roster.is_behind:  # a list from a peer decides whose messages are accepted, not who may vote
+            self._voter.can_vote = roster.may_vote
         # A member that is behind lacks committed entries, and can win no election (3.6.1).
-        self.timer.is_voter = self._voter.is_entitled and roster.is_member and not roster.is_behind
+        self.timer.is_voter = self._voter.can_vote and roster.is_member and not roster.is_behind
         self.timer.fitness = roster.own_fitness
         if roster.is_member:
             self.timer.position = roster.position_of(self._name)
@@ -159,60 +164,63 @@ class Raft:
             self.leader.update_followers()
         self._events.on_members_changed()
 
-    def found_group(self, now: float) -> bool:
-        """Found the group, if this member is new and nobody of a majority has state; return whether it did.
+    def bootstrap(self, now: float) -> bool:
+        """Bootstrap the cluster if this member and a majority have no state. Return whether it did.
 
-        It waits for all listed members as long as it is silent anyway, so that each member knows the disks of all.
+        A starting member cannot vote for a while anyway. It uses that time to wait for all listed members, so that each
+        member learns all disk ids.
         """
-        if self._found_at == math.inf or (now < self._found_at and not self._roster.introductions.is_complete):
+        if self._bootstrap_at == math.inf or (now < self._bootstrap_at and not self._roster.introductions.is_complete):
             return False
-        self._roster.found_group(self._roster.introductions.founders or ())
+        self._roster.bootstrap(self._roster.introductions.founders or ())
         self.update_members()
         if self.timer.at < now:
             self.timer.wait(now)
         return True
 
     @property
-    def _found_at(self) -> float:
-        """When this new member founds the group at the latest; infinity if it cannot."""
+    def _bootstrap_at(self) -> float:
+        """The latest time at which this new member bootstraps the cluster; infinity if it cannot."""
         founders = self._roster.introductions.founders if self._roster.is_new else None
         if founders is None:
             return math.inf
         if self._voter.hard_state.epoch and not all(record.disk_id for record in founders):
-            return math.inf  # a later epoch has had a group, and any listed member that is missing may still be in it
+            return math.inf  # a later epoch has had a cluster, and any listed member that is missing may still be in it
         return self._voter.silent_until
 
-    def on_introduction(self, met: ReceivedIntroduction, now: float) -> bool:
-        """Learn from an introduction whether there is a group, and whether this member is in it.
+    def on_introduction(self, received: ReceivedIntroduction, now: float) -> bool:
+        """Learn from an introduction whether a cluster exists, and whether this member belongs to it.
 
-        Returns whether this new member has got another first list of voters.
+        Return whether this new member's initial list of voters has changed.
         """
         roster = self._roster
-        roster.introductions.record_introduction(met)
+        roster.introductions.record_introduction(received)
         if self.leader is not None:
-            self.leader.ask_again(met.process.name)
+            self.leader.ask_again(received.process.name)
         if roster.is_new:
-            if (group := roster.introductions.group) is None:
-                return self.found_group(now)
-            if is_changed := bool(group.members) and roster.adopt_seeds(group.members):
+            cluster = roster.introductions.existing_cluster
+            if cluster is None:
+                return self.bootstrap(now)
+            is_changed = bool(cluster.members) and roster.adopt_seeds(cluster.members)
+            if is_changed:
                 self.update_members()
             return is_changed
-        if roster.confirm_own_disk(met.introduction):
+        if roster.confirm_own_disk(received.introduction):
             self.update_members()
-        if roster.learn_removal(met):
+        if roster.learn_removal(received):
             self.timer.is_voter = False
             self._follow(None, now)
-        if self.leader is None and roster.adopt_newer_members(met):
+        if self.leader is None and roster.adopt_newer_members(received):
             self.update_members()
         return False
 
     # Voting
 
     def on_pre_vote(self, sender: Process, request: PreVoteRequest, now: float) -> None:
-        """Answer whether `sender` would get the vote; of two members that ask at once, one gives way."""
-        response = self._voter.pre_vote(request, self._wait_of(sender, now))
+        """Reply whether `sender` would get the vote. If both members are pre-candidates, one of them yields."""
+        response = self._voter.pre_vote(request, self._seconds_until_vote(sender, now))
         if response.is_granted and self.role is Role.PRE_CANDIDATE:
-            # A peer with a newer log would refuse this member for ever (3.6.1), so there is nothing to be first in.
+            # A peer with a newer log would never vote for this member (3.6.1), so this member yields.
             is_behind = (request.last_term, request.last_index) > (self.log.last_term, self.log.last_index)
             if is_behind or self.timer.goes_after(request, self._roster.position_of(sender.name)):
                 self._follow(None, now)
@@ -223,10 +231,10 @@ class Raft:
 
     def on_vote(self, sender: Process, request: VoteRequest, now: float) -> None:
         """Give or refuse the vote."""
-        wait = self._wait_of(sender, now)
+        wait = self._seconds_until_vote(sender, now)
         offers = self._roster.offers if len(self._roster.offers.offers) <= OFFERS_PER_VOTE else None
-        if request.is_succession and self._voter.is_entitled:
-            # Nobody sticks to a leader that is gone; only the silence after a start counts.
+        if request.is_succession and self._voter.can_vote:
+            # The leader is gone, so leader stickiness does not apply. Only the wait after a start does.
             wait = max(self._voter.silent_until - now, 0.0)
         if request.term > self.term and wait == 0:
             self._enter_term(request.term, None, now)
@@ -236,24 +244,24 @@ class Raft:
             self.timer.wait(now + self.timing.promise_seconds)
         self._outbox.send_after_save(sender.name, response)
 
-    def _wait_of(self, candidate: Process, now: float) -> float:
-        """Return for how long `candidate` gets no vote: while a leader is heard, which this member may be itself.
+    def _seconds_until_vote(self, candidate: Process, now: float) -> float:
+        """Return for how long `candidate` is refused because a leader, possibly this member, is alive.
 
-        A member that cannot vote yet is asked again soon.
+        A member that cannot vote yet returns a short time, so that the candidate asks again soon.
         """
-        if not self._voter.is_entitled:
+        if not self._voter.can_vote:
             return self.timing.heartbeat_seconds
         wait = max(self._voter.free_at(candidate.name) - now, 0.0)
         return wait if self.leader is None else max(wait, min(self.leader.ends_at - now, self.timing.promise_seconds))
 
-    # Standing for leader
+    # Running for leader
 
     def on_disconnected(self, peer: str, now: float) -> None:
-        """Stand sooner if the connection that ended was the leader's."""
+        """Start an election sooner if the connection that ended was the leader's."""
         if peer == self.leader_name and self.role is Role.FOLLOWER:
-            self.timer.hint(now, self._free_at)
+            self.timer.hint(now, self._vote_free_at)
             if now >= self.timer.due:
-                self._stand(now)
+                self._start_pre_vote(now)
 
     def on_timeout_now(self, sender: Process, message: TimeoutNow, now: float) -> None:
         """Handle the resignation of the current leader (3.10)."""
@@ -262,7 +270,7 @@ class Raft:
             self.succeed_leader(message.successor, now)
 
     def succeed_leader(self, successor: str | None, now: float) -> None:
-        """Replace a leader that is gone by its own word, or its keeper's: `successor` stands without a pre-vote."""
+        """Replace a leader that has resigned, or whose keeper sent a goodbye. `successor` skips the pre-vote."""
         self._voter.forget_leader()
         self._follow(None, now)
         if successor == self._name and self.timer.is_candidate:
@@ -271,7 +279,7 @@ class Raft:
         else:
             self.timer.succeed(successor, now)
 
-    def _stand(self, now: float) -> None:
+    def _start_pre_vote(self, now: float) -> None:
         """Begin a round of pre-votes."""
         if not self.timer.is_voter:
             return
@@ -280,34 +288,39 @@ class Raft:
             return
         if self.timer.is_candidate and self._roster.other_voters and self.timer.defers(now):
             return
-        self.role, self.stood_at = Role.PRE_CANDIDATE, now
-        if self._free_at <= now:
+        self.role = Role.PRE_CANDIDATE
+        self.stood_at = now
+        if self._vote_free_at <= now:
             self.leader_name = None
         self._ballot = Ballot(self._roster.other_voters, now)
-        self._give_up_at = max(now, self._free_at) + self.timing.promise_seconds
-        self._ask(now)
+        self._give_up_at = max(now, self._vote_free_at) + self.timing.promise_seconds
+        self._request_votes(now)
 
     def _start_election(self, now: float, *, is_succession: bool = False) -> None:
-        """Enter a new term as candidate, with one's own vote, which counts when it is on disk."""
+        """Enter a new term as candidate, and vote for this member. That vote counts once it is on disk."""
         if not self.timer.is_voter:
             return
-        if self._free_at > now:
-            self.timer.at = self._free_at
+        if self._vote_free_at > now:
+            self.timer.at = self._vote_free_at
             return
         self._voter.forget_leader()
         self._voter.vote_for_self(self._name)
-        self.role, self.leader_name, self._is_succession = Role.CANDIDATE, None, is_succession
+        self.role = Role.CANDIDATE
+        self.leader_name = None
+        self._is_succession = is_succession
         self._ballot = Ballot((self._name, *self._roster.other_voters), now)
         self._ballot.postpone(self._name, math.inf)
         self._give_up_at = now + self.timing.promise_seconds
-        self._ask(now)
+        self._request_votes(now)
 
-    def _ask(self, now: float) -> None:
-        """Ask the voters that are due, and go on when a majority agreed."""
+    def _request_votes(self, now: float) -> None:
+        """Send the vote or pre-vote requests that are due, and take the next role once a majority has agreed."""
         if not self.timer.is_voter:  # it has lost its vote since the round began
             self._follow(None, now)
             return
-        log, granted, quorum = self.log, self._ballot.granted, self._roster.quorum
+        log = self.log
+        granted = self._ballot.granted
+        quorum = self._roster.quorum
         due = self._ballot.due(now, self.timing.ask_seconds, self.timing.heartbeat_seconds)
         if self.role is Role.PRE_CANDIDATE:
             pre_vote = PreVoteRequest(
@@ -318,7 +331,7 @@ class Raft:
                 rank=self.timer.rank,
             )
             self._outbox.send(due, pre_vote)
-            if len(granted) + 1 >= quorum and self._free_at <= now:
+            if len(granted) + 1 >= quorum and self._vote_free_at <= now:
                 self._start_election(now)
             return
         request = VoteRequest(
@@ -326,7 +339,7 @@ class Raft:
         )
         if log.saved == log.last_index:
             self._outbox.send(due, request)
-        else:  # after a crash it could stand in the same term with a shorter log, and count the votes for this one
+        else:  # after a crash it could run in the same term with a shorter log, and count these votes
             for name in due:
                 self._outbox.send_after_save(name, request)
         if len(granted) >= quorum and self._name in granted:
@@ -338,17 +351,17 @@ class Raft:
         if response.term > self.term:
             self._enter_term(response.term, None, now)
             if was_asking:
-                self._stand(now)  # the same request with the newer term
+                self._start_pre_vote(now)  # the same request with the newer term
         elif isinstance(response, PreVoteResponse):
             if was_asking and response.asked == self.term + 1:
-                self._count(sender.name, response, now)
+                self._count_vote(sender.name, response, now)
         elif response.asked == self.term:
             if response.offers is not None:
                 self._roster.peers[sender.name].learn(response.offers)
             if self.role is Role.CANDIDATE:
-                self._count(sender.name, response, now)
+                self._count_vote(sender.name, response, now)
 
-    def _count(self, voter: str, response: PreVoteResponse | VoteResponse, now: float) -> None:
+    def _count_vote(self, voter: str, response: PreVoteResponse | VoteResponse, now: float) -> None:
         if response.is_granted:
             self._ballot.grant(voter)
         elif response.wait_seconds > 0:
@@ -358,20 +371,20 @@ class Raft:
         if len(self._ballot.refused) > len(self._roster.members) - self._roster.quorum:
             self.give_up(now)
         else:
-            self._ask(now)
+            self._request_votes(now)
 
     def on_saved(self, saved: HardState | None, now: float) -> None:
         """Count this member's own vote and entries, now that they are on disk: before, a restart could lose them."""
         if saved is not None and self.role is Role.CANDIDATE and (saved.term, saved.vote) == (self.term, self._name):
             self._ballot.grant(self._name)
-            self._ask(now)
+            self._request_votes(now)
         if self.leader is not None:
             self._advance_commit(self.leader, now)
 
     def give_up(self, now: float) -> None:
         """End a round that was not won; the next one begins after a random time."""
         if self._roster.has_tentative_members:
-            # A peer that met this member before its log named it as a voter gives no vote without its introduction.
+            # A peer that connected before this member became a voter needs a new introduction to vote for it.
             self._outbox.send(self._roster.other_voters, self._roster.introduce_to())
         self._follow(None, now)
         self.timer.retry(now)
@@ -380,7 +393,8 @@ class Raft:
 
     def _become_leader(self, now: float) -> None:
         self.timer.lead()
-        self.role, self.leader_name = Role.LEADER, self._name
+        self.role = Role.LEADER
+        self.leader_name = self._name
         self.leader = Leader(self.term, self._roster, self.log, self._outbox, self.timing, now)
         self._events.on_elected(self.leader, now)
 
@@ -392,10 +406,11 @@ class Raft:
         return entry
 
     def on_append_response(self, sender: Process, response: AppendResponse, now: float) -> bool:
-        """Note a follower's progress, and commit or send more; return whether the verdict on its disk has changed."""
+        """Record a follower's progress, then commit or send more. Return whether its disk status changed."""
         if response.term > self.term:
             self._enter_term(response.term, None, now)
-        if (leader := self.leader) is None or response.term != self.term:
+        leader = self.leader
+        if leader is None or response.term != self.term:
             return False
         is_disk_changed = leader.record_answer(sender, response, now)
         if not self._advance_commit(leader, now):
@@ -413,20 +428,20 @@ class Raft:
         return True
 
     def hand_over_if_unfit(self, leader: Leader, now: float) -> None:
-        """Pass leadership to an up-to-date candidate, if this leader offers nothing or its disk hangs.
+        """Transfer leadership to an up-to-date successor if this leader offers no group or its disk hangs.
 
-        Among guests it leads also without offers: it is elected to place groups on others.
+        In a cluster with non-voters a leader stays without offers, because its job is to place groups on other members.
         """
         roster = self._roster
         stands = (roster.offers.offers or roster.leads_for_others) and self._name not in roster.witnesses
-        is_hung = leader.judge_own_disk(now)
+        is_hung = leader.check_own_disk(now)
         if (stands and not is_hung) or self.log.commit < self.log.last_index:
             return
         if any(leader.followers[name].matched == self.log.last_index for name in leader.successors(now)):
             self.resign("cannot write to its disk" if is_hung else "stands for nothing", now)
 
     def resign(self, why: str, now: float) -> None:
-        """End this member's leadership, if it leads, and name the successor, who stands at once (3.10)."""
+        """End this member's leadership, if it leads, and name a successor that starts an election at once (3.10)."""
         if self.leader is None:
             return
         successor = self.leader.choose_successor(now)
@@ -437,7 +452,7 @@ class Raft:
         self.timer.wait(now + self.timing.promise_seconds, len(self._roster.members))
 
     def step_down(self, now: float) -> None:
-        """End this member's leadership, if it leads, and stand again at once."""
+        """End this member's leadership, if it leads, and run for leader again at once."""
         if self.leader is not None:
             self._follow(None, now)
             self.timer.wait(now, 0)
@@ -453,11 +468,14 @@ class Raft:
         """Become a follower of `leader`, or of nobody."""
         if self.leader is not None:
             self._events.on_deposed(now)
-        self.role, self.leader_name, self.leader, self._is_succession = Role.FOLLOWER, leader, None, False
+        self.role = Role.FOLLOWER
+        self.leader_name = leader
+        self.leader = None
+        self._is_succession = False
         self.timer.wait(now + self.timing.promise_seconds)
 
     def on_append(self, sender: Process, message: AppendEntries | InstallSnapshot, now: float) -> bool:
-        """Follow `sender` and answer it, unless it is deposed; return whether it sent a heartbeat with nothing new."""
+        """Follow `sender` and respond, unless its term is over. Return whether the message had nothing new."""
         if message.term < self.term or message.term == self._resigned_term:
             # An answer with the newer term frees a member that is stuck with it (thesis 9.6 and etcd's CheckQuorum).
             self._outbox.send_after_save(sender.name, AppendResponse(term=self.term, round=message.round))
@@ -465,7 +483,7 @@ class Raft:
         if message.term > self.term:
             self._enter_term(message.term, sender.name, now)
         elif self.leader is not None:
-            return False  # 3.4: one leader a term; the sender cannot be a leader of this group
+            return False  # 3.4: one leader a term; the sender cannot be a leader of this cluster
         elif self.role is not Role.FOLLOWER or self.leader_name != sender.name:
             self._follow(sender.name, now)
         self._voter.record_leader(sender.name, message.seconds, now)
@@ -479,7 +497,7 @@ class Raft:
             return False
         is_idle = not message.entries and message.commit == self.log.commit
         matched = self._merge(message, now)
-        if not message.entries:  # at rest
+        if not message.entries:  # compact only when idle
             self.compact()
         if self._name in message.unknown:
             self._outbox.send((sender.name,), self._roster.offers)
@@ -489,7 +507,8 @@ class Raft:
             response = evolve(response, hint_index=index, hint_term=term)
         self._outbox.send_after_save(sender.name, response)
         if self._outbox.is_saving:
-            # That answer waits for the disk. This one vouches for no entry, and only says that this member lives.
+            # The response above waits for the disk. This one confirms no entry, and only shows that the member is
+            # alive.
             self._outbox.send((sender.name,), response if matched is None else evolve(response, matched=0))
         return is_idle
 
@@ -504,7 +523,7 @@ class Raft:
         )
 
     def _merge(self, message: AppendEntries, now: float) -> int | None:
-        """Append the leader's entries; return up to where this log is now known to be the leader's."""
+        """Append the leader's entries. Return the last index known to match the leader's log, or None on a mismatch."""
         if not self.log.merge(message.previous_index, message.previous_term, message.entries):
             return None
         if message.entries:
@@ -524,13 +543,14 @@ class Raft:
     def commit(self, index: int, now: float) -> tuple[Entry, ...]:
         """Commit the log up to `index`; return the entries that were not committed before."""
         before = self.log.agreed
-        if newly := self.log.commit_to(index):
+        newly = self.log.commit_to(index)
+        if newly:
             self._events.on_committed(before, groups_of(newly), now)
         return newly
 
     def compact(self) -> None:
         """Put the committed entries into a snapshot, when they have become many."""
         log = self.log
-        is_long = log.commit - log.snapshot.index >= MOST_COMMITTED_ENTRIES
-        if (is_long or log.committed_groups >= MOST_COMMITTED_GROUPS) and log.saved >= log.commit:
+        is_long = log.commit - log.snapshot.index >= MAX_COMMITTED_ENTRIES
+        if (is_long or log.committed_groups >= MAX_COMMITTED_GROUPS) and log.saved >= log.commit:
             log.compact()

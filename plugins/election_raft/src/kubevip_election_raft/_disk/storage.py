@@ -1,14 +1,14 @@
-"""Saves votes and log of a member in one file of blocks, each synced before it counts.
+"""Saves a member's vote and log in one file of checksummed blocks.
 
-Every save is one write and one sync, for term and vote, entries, or both. It goes into space that was written with
-zeros before, so neither the file's length nor the file system's journal takes part. A save that the machine did not
-survive was never reported: it is the last block, part of it is still zeros, and it is cut off at the next start. Any
-other block that fails its checksum is damage, and is refused rather than read past; so is the state of another cluster
-or member. Nothing is written while nothing changes.
+Each save is one write and one sync. It overwrites space that was filled with zeros in advance, so it changes neither
+the file's length nor the file system's journal. A save that a crash interrupted was never acknowledged. It is
+recognizable as the last block, with part of it still zeros, and it is discarded at the next start. Any other checksum
+failure is damage, and the file is refused. So is the state of another cluster or member. Nothing is written while
+nothing changes.
 
-A block begins at a multiple of 512 bytes, which disks write as a whole: eight hex digits of length, eight of its
-complement, 64 of SHA-256, and a line of JSON. The first block of a file holds the whole state; when the file is full,
-or the log was compacted, a new file is written, synced, and renamed over the old one.
+A block starts at a multiple of 512 bytes, which disks write atomically. It has eight hex digits of length, eight of the
+length's complement, 64 of SHA-256, and one line of JSON. The first block holds the whole state. When the file is full
+or the log was compacted, a new file is written, synced, and renamed over the old file.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ from kubevip_election_raft._serialization import ShapeError, parse, to_json
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The format of a block, and that of one that names guests: a release that does not know them has to refuse it.
-FORMAT, FORMAT_WITH_GUESTS = 2, 3
+#: The format of a block, and that of one that names non-voters: a release that does not know them has to refuse it.
+FORMAT = 2
+FORMAT_WITH_NON_VOTERS = 3
 
 SECTOR_BYTES = 512
 
@@ -49,12 +50,13 @@ ROOM_BYTES = 256 * 1024
 LENGTH_BYTES = 8 + 8
 HEADER_BYTES = LENGTH_BYTES + 64
 
-#: How often the disk is tried at start, and for how long at most, to know how slow it is.
-SYNC_SAMPLES, SYNC_SAMPLING_SECONDS = 100, 0.5
+#: The number of syncs that measure the disk at startup, and the time limit for them.
+SYNC_SAMPLES = 100
+SYNC_SAMPLING_SECONDS = 0.5
 
 
 class StorageError(Permanent, ElectionError):
-    """The state of this member cannot be used; a human must decide."""
+    """The state of this member cannot be used, and an operator must decide what to do."""
 
 
 @frozen(kw_only=True)
@@ -72,16 +74,18 @@ class _Block:
 class Storage:
     """The state file of one member of one cluster. Its methods block on the disk: call them in a thread."""
 
-    def __init__(self, folder: Path, *, cluster: str, member: str) -> None:
-        self._folder, self.path = folder, folder / "state"
-        self._cluster, self._member = cluster, member
+    def __init__(self, directory: Path, *, cluster: str, member: str) -> None:
+        self._directory = directory
+        self.path = directory / "state"
+        self._cluster = cluster
+        self._member = member
         self._saved = Saved()
         self._end: int | None = None  # where the next block goes; None before the file was read, and without one
         self._size = 0
 
     @contextmanager
     def locked(self) -> Generator[None]:
-        """Keep the folder for this process alone; makes it if it is missing.
+        """Lock the directory for this process while the body runs. Create the directory if it is missing.
 
         :raises StorageError: when another election has it.
         :raises ElectionError: when it cannot be made or written to.
@@ -92,7 +96,7 @@ class Storage:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise StorageError(
-                    f"{self._folder} is in use by another raft election; give each its own --state-dir"
+                    f"{self._directory} is in use by another raft election; give each its own --state-dir"
                 ) from None
             yield
         finally:
@@ -100,21 +104,19 @@ class Storage:
 
     def _open_lock(self) -> int:
         try:
-            self._folder.mkdir(mode=0o700, exist_ok=True)
-            return os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            return os.open(self._directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise ElectionError(
-                f"cannot use {error.filename}: {error.strerror}; {self._folder} has to be a folder that this process "
-                "may write to (see --state-dir)"
+                f"cannot use {error.filename}: {error.strerror}; {self._directory} has to be a directory that "
+                "this process may write to (see --state-dir)"
             ) from error
 
     def open(self) -> Saved:
-        """Return the last saved state, as `load` does, once it is certainly on the disk.
+        """Return the last saved state as `load` does, after writing and syncing it again.
 
-        It is written again and synced.
-
-        After a sync that failed the kernel may show a vote that the disk never got. A member that relied on it and then
-        lost power could vote twice in one term.
+        After a failed sync, the kernel's cache may show a vote that never reached the disk. A member that relied on
+        that vote and then lost power could vote twice in one term.
 
         :raises StorageError: as `load`.
         :raises ElectionError: when the disk refuses.
@@ -128,10 +130,10 @@ class Storage:
                 raise ElectionError(f"cannot write {self.path}: {error.strerror}") from error
         return saved
 
-    def load(self, *, only_looks: bool = False) -> Saved:
+    def load(self, *, read_only: bool = False) -> Saved:
         """Return the last saved state; a fresh state if nothing ever was. Cuts off a save that was interrupted.
 
-        :param only_looks: touch nothing, as another process may be writing to the file.
+        :param read_only: touch nothing, as another process may be writing to the file.
         :raises StorageError: when the file is damaged, or belongs to another cluster or member.
         :raises ElectionError: when the disk refuses.
         """
@@ -144,12 +146,16 @@ class Storage:
                 f"cannot read {self.path}: {error.strerror}; it holds this member's vote and has to be a file that "
                 "this process may read and write"
             ) from error
-        end, saved = 0, Saved()
+        end = 0
+        saved = Saved()
         for block, block_end in self._blocks(data):
-            end, saved = block_end, saved.after(block.hard_state, block.snapshot, block.entries)
-        if not only_looks:
+            end = block_end
+            saved = saved.after(block.hard_state, block.snapshot, block.entries)
+        if not read_only:
             self._cut_off(data, end)
-        self._end, self._size, self._saved = end, len(data), saved
+        self._end = end
+        self._size = len(data)
+        self._saved = saved
         return saved
 
     def save(self, ready: Ready) -> float:
@@ -165,7 +171,7 @@ class Storage:
         try:
             self._write(saved, ready)
         except OSError as error:
-            self._end = None  # it is not known how much of it is there: read it, and write it, again
+            self._end = None  # the write may be partial, so read and rewrite the file before the next save
             raise ElectionError(
                 f"cannot write {self.path}: {error.strerror}; a vote that is not on disk is not given"
             ) from error
@@ -173,14 +179,14 @@ class Storage:
         return perf_counter() - started
 
     def replace(self, saved: Saved, aside: str) -> Path | None:
-        """Save `saved` in the place of the present state, which is kept as a file `aside` (or `aside.1`, ...).
+        """Replace the state with `saved`, and keep the old state in the file `aside` (or `aside.1`, ...).
 
-        Return that file; None when there was nothing. A crash leaves the one state or the other.
+        Return the path of that file, or None if there was no old state. A crash leaves either the old or the new state.
 
         :raises ElectionError: when the disk refuses.
         """
         try:
-            kept = link_aside(self.path, self._folder / aside)
+            kept = link_aside(self.path, self._directory / aside)
             self._create(self.path, self._first_block(saved))
         except OSError as error:
             raise ElectionError(f"cannot replace {self.path}: {error.strerror}") from error
@@ -196,9 +202,9 @@ class Storage:
         try:
             if not self.path.exists() or self.owner(self.path.read_bytes()) == (self._cluster, self._member):
                 return
-            kept = link_aside(self.path, self._folder / "state.old")
+            kept = link_aside(self.path, self._directory / "state.old")
             self.path.unlink()
-            self._sync_folder()
+            self._sync_directory()
         except OSError as error:
             raise ElectionError(f"cannot move {self.path} away: {error.strerror}") from error
         logger.warning("%s was of another cluster or node name; it is kept in %s", self.path, kept)
@@ -208,8 +214,9 @@ class Storage:
 
         :raises ElectionError: when the disk refuses.
         """
-        scratch, taken = self._folder / "probe", list[float]()
-        block = _show(_Block(hard_state=HardState()))
+        scratch = self._directory / "probe"
+        taken = list[float]()
+        block = _encode_block(_Block(hard_state=HardState()))
         try:
             self._create(scratch, b"")
             began = perf_counter()  # making the file may have taken longer than all samples may
@@ -230,7 +237,7 @@ class Storage:
     # Writing
 
     def _write(self, saved: Saved, ready: Ready) -> None:
-        block = _show(_Block(hard_state=ready.hard_state, entries=ready.entries))
+        block = _encode_block(_Block(hard_state=ready.hard_state, entries=ready.entries))
         if self._end is not None and ready.snapshot is None and self._end + len(block) <= self._size:
             write_synced(self.path, block, self._end)
             self._end += len(block)
@@ -241,24 +248,25 @@ class Storage:
         """Replace the file by one whose first block holds the whole state."""
         whole = self._first_block(saved)
         self._create(self.path, whole)
-        self._end, self._size = len(whole), len(whole) + ROOM_BYTES
+        self._end = len(whole)
+        self._size = len(whole) + ROOM_BYTES
 
     def _first_block(self, saved: Saved) -> bytes:
-        return _show(_Block(cluster=self._cluster, member=self._member, **asdict(saved, recurse=False)))
+        return _encode_block(_Block(cluster=self._cluster, member=self._member, **asdict(saved, recurse=False)))
 
     def _create(self, path: Path, block: bytes) -> None:
-        """Make the file with one block and room for more: written, synced, renamed, its folder synced."""
+        """Make the file with one block and room for more: written, synced, renamed, its directory synced."""
         save_file(path, block + bytes(ROOM_BYTES))
 
-    def _sync_folder(self) -> None:
-        folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    def _sync_directory(self) -> None:
+        directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(folder)
+            os.fsync(directory)
         finally:
-            os.close(folder)
+            os.close(directory)
 
     def _cut_off(self, data: bytes, end: int) -> None:
-        """Put zeros where a save was interrupted."""
+        """Overwrite the remains of an interrupted save with zeros."""
         left = len(data.rstrip(b"\0")) - end
         if left <= 0:
             return
@@ -332,7 +340,7 @@ class Storage:
 
     def _parse(self, line: bytes) -> _Block:
         fields: Any = json.loads(line)
-        if fields.get("format") not in (FORMAT, FORMAT_WITH_GUESTS):
+        if fields.get("format") not in (FORMAT, FORMAT_WITH_NON_VOTERS):
             raise self._unknown_format(fields.get("format"))
         try:
             return parse(_Block, fields)
@@ -349,7 +357,7 @@ class Storage:
 
     def _unknown_format(self, found: object) -> StorageError:
         return StorageError(
-            f"{self.path} has format {found!r}; this version reads {FORMAT} and {FORMAT_WITH_GUESTS}: "
+            f"{self.path} has format {found!r}; this version reads {FORMAT} and {FORMAT_WITH_NON_VOTERS}: "
             "run the version of kubevip that wrote it"
         )
 
@@ -361,12 +369,12 @@ class Storage:
         )
 
 
-def owner_of(folder: Path) -> tuple[str, str]:
-    """Return the cluster and the member whose state is in `folder`.
+def owner_of(directory: Path) -> tuple[str, str]:
+    """Return the cluster and the member whose state is in `directory`.
 
     :raises StorageError: when there is none, or it cannot be read.
     """
-    anyone = Storage(folder, cluster="", member="")
+    anyone = Storage(directory, cluster="", member="")
     try:
         data = anyone.path.read_bytes()
     except OSError as error:
@@ -376,17 +384,17 @@ def owner_of(folder: Path) -> tuple[str, str]:
     return anyone.owner(data)
 
 
-def _show(block: _Block) -> bytes:
-    """Return the bytes of a block, sectors as a whole."""
-    if _names_guests(block):
-        block = evolve(block, format=FORMAT_WITH_GUESTS)
+def _encode_block(block: _Block) -> bytes:
+    """Return the bytes of a block, padded to whole sectors."""
+    if _has_non_voters(block):
+        block = evolve(block, format=FORMAT_WITH_NON_VOTERS)
     line = to_json(block).encode() + b"\n"
     length = b"%08x%08x" % (len(line), len(line) ^ 0xFFFFFFFF)
     data = length + hashlib.sha256(length + line).hexdigest().encode() + line
     return data.ljust(_padded(len(data)), b"\0")
 
 
-def _names_guests(block: _Block) -> bool:
+def _has_non_voters(block: _Block) -> bool:
     commands = [entry.command for entry in block.entries]
     return (block.snapshot is not None and bool(block.snapshot.state.guests)) or any(
         isinstance(command, SetGuests) or (isinstance(command, SetMembers) and command.guests) for command in commands
@@ -396,7 +404,8 @@ def _names_guests(block: _Block) -> bool:
 def _length_of(header: bytes) -> int | None:
     """Return the length of a block's line; None when this is no header."""
     try:
-        length, complement = int(header[:8], 16), int(header[8:LENGTH_BYTES], 16)
+        length = int(header[:8], 16)
+        complement = int(header[8:LENGTH_BYTES], 16)
     except ValueError:
         return None
     return length if length ^ complement == 0xFFFFFFFF else None
@@ -418,7 +427,7 @@ def _is_partly_unwritten(data: bytes, length: int) -> bool:
 
 
 def link_aside(path: Path, aside: Path) -> Path | None:
-    """Give the file `path` a second name, one that nothing has yet; None when there is no file."""
+    """Create a hard link to `path` under an unused name, and return that name; None if `path` does not exist."""
     for number in count():
         name = aside if number == 0 else aside.with_name(f"{aside.name}.{number}")
         try:

@@ -52,12 +52,12 @@ class GroupFile:
         )
 
     def outdates(self, epoch: int, index: int, known: Collection[str]) -> bool:
-        """Return whether a member's state is of no use any more.
+        """Return whether a member's saved state is obsolete.
 
-        It is so if the next epoch has started, or if every voter that the state knows has been replaced: the member
-        would look for them for ever.
+        It is obsolete if the next epoch has started, or if every voter in it has been replaced, because the member
+        would search for those voters forever.
 
-        :param index: of the entry that set the `known` voters.
+        :param index: the index of the entry that set the `known` voters.
         """
         if epoch != self.epoch:
             return epoch < self.epoch

@@ -1,8 +1,8 @@
-"""Keeps a member in step with the agent `k8s-group`: follows its group file, and reports the voters to it.
+"""Synchronizes a member with the agent `k8s-group`: follows the agent's group file, and reports the voters to it.
 
 The agent may declare on the API server that this member has stopped. It first writes `suspended` into the group file,
-and then waits until nobody has the lock. The member takes the lock first, and then reads the file. So no member runs
-while the declaration stands, whatever the order of the two is.
+and then waits until no process holds the lock. The member first takes the lock, and then reads the file. So in either
+order, no member runs while the declaration is in effect.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kubevip_election_raft._group_file.content import SUSPENDED, GroupFile, read
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The group file is looked at this often.
+#: The polling interval for the group file.
 POLL_SECONDS = 0.25
 
 
@@ -49,7 +49,7 @@ class GroupLink:
         self._limiter = CapacityLimiter(1)
 
     def attach(self, node: Node) -> None:
-        """Follow the file for a member that has found its group."""
+        """Follow the file for a member that has found its cluster."""
         self._node = node
         node.roster.cluster = self.content.view_for(node.epoch)
 
@@ -65,13 +65,14 @@ class GroupLink:
             if changed is None:
                 continue
             self.content = changed
-            if why := self._find_reason_to_close():
+            why = self._find_reason_to_close()
+            if why:
                 raise GroupFileChangedError(why)
             if self._node is not None:
                 self.attach(self._node)
 
     def _read_if_changed(self) -> GroupFile | None:
-        """Return the file if it is new. One that cannot be read changes nothing: the member knows enough to go on."""
+        """Return the file's content if it has changed. An unreadable file is ignored, and the old content stays."""
         with suppress(OSError, ElectionError):
             status = self._path.stat()
             file_id = (status.st_ino, status.st_mtime_ns)
@@ -126,7 +127,7 @@ def describe_member(node: Node) -> dict[str, object]:
 async def open_link(path: Path, key_digest: str) -> AsyncGenerator[GroupLink]:
     """Hold the lock and follow the group file while the body runs. The member has to close inside the body.
 
-    :param key_digest: names the shared key, and with it the group that the reports are about.
+    :param key_digest: names the shared key, and with it the cluster that the reports are about.
     :raises GroupFileChangedError: when the member may not run, or has to close.
     :raises ElectionError: when the file cannot be read or locked.
     """

@@ -1,1 +1,1 @@
-"""The disk, the clock and the event loop of this machine, in the order that the protocol demands; no decisions."""
+"""Connects the protocol to this machine's disk, clock and event loop. Nothing here makes decisions."""

@@ -1,10 +1,8 @@
-"""Input and output of a node, in the order that it demands: early messages, the disk, the rest.
+"""Performs the I/O of a node in the required order: send the early messages, save, then send the other messages.
 
-It decides nothing.
-
-Each event goes to the node at once, in the task in which it happened, also while the disk is at work: the node holds
-back the messages that have to wait for the disk. So an answer to a heartbeat leaves before the task that read it goes
-back to sleep.
+The driver makes no decisions. It passes each event to the node at once, in the task in which the event occurred, even
+while a save is running. The node itself holds back the messages that depend on the disk. So the response to a heartbeat
+is sent before the task that read the heartbeat sleeps again.
 """
 
 from __future__ import annotations
@@ -27,18 +25,18 @@ from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The alarm is put off when it would ring within so many heartbeats: not at each of them.
-PUT_OFF = 1.5
+#: The timer is postponed only when it would fire within this many heartbeats, to avoid resetting it at each one.
+POSTPONE_HEARTBEATS = 1.5
 
-#: A save that takes longer than this part of a promise makes votes late.
+#: A save that takes more than this fraction of a promise delays votes.
 LATE_SAVE = 0.5
 
-#: An alarm that is later than this part of a heartbeat was kept waiting, and so were others. The kernel's timers are in
-#: milliseconds.
+#: If the timer fires later than this fraction of a heartbeat, the event loop was blocked. The kernel's timers have a
+#: resolution of milliseconds.
 LATE_PART = 0.2
 
-#: A late loop also reads late: the missed heartbeat may have arrived meanwhile, and reading it takes so many turns.
-TURNS_TO_READ = 2
+#: After the loop was blocked, a heartbeat may be waiting unread. Reading it takes this many loop iterations.
+ITERATIONS_TO_READ = 2
 
 #: The pause before a save that the disk refused is tried again.
 RETRY_SECONDS = 1.0
@@ -64,14 +62,17 @@ class Driver:
         :param changed: called with the node's state, whenever that has changed.
         """
         self.node = node
-        self._clock, self._disk, self._send, self._changed = clock, disk, send, changed
+        self._clock = clock
+        self._disk = disk
+        self._send = send
+        self._changed = changed
         self._state: SoftState | None = None
         self._unsaved: Ready | None = None
         self._has_warned = False  # that this save hangs
         self._save_wanted = Event()
         self._alarm = Alarm(self._ring)
         self._rings_at = math.inf
-        self._turns_left = 0  # before a late alarm counts
+        self._iterations_left = 0  # before a late alarm counts
 
     def do(self, action: Action) -> None:
         """Apply an action to the node, now."""
@@ -85,7 +86,7 @@ class Driver:
         self.do(lambda node, now: node.receive_messages(sender, messages, now))
 
     async def change_timing(self, timing: Timing) -> None:
-        """Go over to other time spans in two steps, so that no lease lapses between them."""
+        """Go over to other timing values in two steps, so that no lease lapses between them."""
         between = self.node.timing.towards(timing)
         self.do(lambda node, now: node.set_timing(between, now))
         await sleep(between.promise_seconds)
@@ -94,11 +95,11 @@ class Driver:
 
     @property
     def is_busy(self) -> bool:
-        """Whether the disk is at work."""
+        """Whether a save is in progress."""
         return self._unsaved is not None
 
     async def run(self) -> None:
-        """Keep time and disk until cancelled.
+        """Run the timer and the saves until cancelled.
 
         :raises StorageError: when the state on the disk is damaged.
         """
@@ -118,7 +119,8 @@ class Driver:
             messages += ready.messages
         if messages:
             self._send(messages)
-        if (state := self.node.state) is not self._state:
+        state = self.node.state
+        if state is not self._state:
             self._state = state
             self._changed(state)
         self._follow_deadline(now)
@@ -127,24 +129,25 @@ class Driver:
             logger.warning("%s", warning)
 
     def _follow_deadline(self, now: float) -> None:
-        """Set the alarm earlier, or later so that it does not ring in vain: each heartbeat puts it off."""
+        """Move the timer to the node's deadline if that is earlier, or if the timer would soon fire needlessly."""
         deadline = self.node.deadline
-        soon = now + PUT_OFF * self.node.timing.heartbeat_seconds
+        soon = now + POSTPONE_HEARTBEATS * self.node.timing.heartbeat_seconds
         if deadline < self._rings_at or self._rings_at < min(deadline, soon):
             self._set_alarm(deadline)
 
     def _set_alarm(self, deadline: float) -> None:
-        self._rings_at, self._turns_left = deadline, 0
-        if self._rings_at < math.inf:  # a member that stands for nothing may have no deadline
+        self._rings_at = deadline
+        self._iterations_left = 0
+        if self._rings_at < math.inf:  # a member without offers may have no deadline
             self._alarm.set(self._rings_at - self._clock.now())
 
     def _ring(self) -> None:
         now = self._clock.now()
-        if self._turns_left:
-            self._turns_left -= 1
+        if self._iterations_left:
+            self._iterations_left -= 1
         elif now - self._rings_at >= LATE_PART * self.node.timing.heartbeat_seconds:
-            self._turns_left = TURNS_TO_READ
-        if self._turns_left:
+            self._iterations_left = ITERATIONS_TO_READ
+        if self._iterations_left:
             self._alarm.set(0)
             return
         self._rings_at = math.inf
@@ -165,14 +168,16 @@ class Driver:
                 )
             if self._has_warned:
                 logger.info("the disk works again, after %.0f s", seconds)
-            self._unsaved, self._has_warned = None, False
+            self._unsaved = None
+            self._has_warned = False
             if ready.messages:
                 self._send(ready.messages)
             self._report_saved(ready)
 
     async def _save_until_done(self, ready: Ready, limiter: CapacityLimiter) -> float:
-        """Save, and return how long it took. A disk that refuses counts as one that hangs: holding needs no disk."""
-        began, logged = self._clock.now(), ""
+        """Save, retrying on errors, and return the duration. A failing disk counts as hung: holding needs no disk."""
+        began = self._clock.now()
+        logged = ""
         while True:
             try:
                 seconds = await to_thread.run_sync(self._disk.save, ready, limiter=limiter)
@@ -190,7 +195,7 @@ class Driver:
 
 
 def describe_hung_disk(node: Node, now: float) -> str:
-    """Say that this member's disk hangs, with the consequences; "" if it works."""
+    """Report that this member's disk hangs, with the consequences; "" if it works."""
     if not node.outbox.is_hung(now):
         return ""
     return (
@@ -200,7 +205,7 @@ def describe_hung_disk(node: Node, now: float) -> str:
 
 
 def describe_probation(node: Node) -> str:
-    """Say that this member's disk has hung a short while ago, with the consequences; "" if it has not."""
+    """Report that this member's disk has hung a short while ago, with the consequences; "" if it has not."""
     if not node.outbox.is_on_probation:
         return ""
     return (

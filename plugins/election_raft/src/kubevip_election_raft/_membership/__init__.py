@@ -1,1 +1,1 @@
-"""Groups that find their members themselves: founding one, joining it, and admission by its leader."""
+"""How a machine bootstraps, finds, joins and leaves a cluster."""

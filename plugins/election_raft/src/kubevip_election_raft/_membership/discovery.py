@@ -1,4 +1,4 @@
-"""Where a machine finds its group: as its configuration says, or as a program does that knows the cluster."""
+"""Determines where a machine looks for its cluster: from the configuration, or from the group file of an agent."""
 
 from __future__ import annotations
 
@@ -14,20 +14,21 @@ from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._group_file.content import SUSPENDED, AwaitedFileError, GroupFile, read_group_file
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
-#: A program that starts at the same time has so long to write the file before an error is raised; and how often to
-#: look.
-FILE_SECONDS, POLL_SECONDS = 10.0, 0.1
+#: How long to wait for the group file before raising an error, and the polling interval.
+FILE_SECONDS = 10.0
+POLL_SECONDS = 0.1
 
-#: A member that starts waits this long for news from the API server. Then it goes on with what it knows.
+#: A member that starts waits this long for news from the API server. Then it continues with what it knows.
 REFRESH_SECONDS = 3.0
 
 
 @frozen(kw_only=True)
 class Discovery:
-    """How a machine finds its group: members are asked `at` these addresses.
+    """How a machine finds its cluster: it asks for members `at` these addresses.
 
-    `is_first`: it founds the group if no member answers. `address` is its own, None: the one beside those. `ca_key` is
-    that of the configuration. By `zone` and `is_control_plane` the group decides who votes.
+    If `is_first` is set, the machine bootstraps the cluster when no member answers. `address` is its own address; None
+    selects its address in the same subnet. `ca_key` is as in the configuration. The cluster uses `zone` and
+    `is_control_plane` to choose its voters.
     """
 
     at: tuple[IPAddress, ...]
@@ -45,7 +46,7 @@ class Discovery:
 
 
 async def await_discovery(config: RaftConfig, host: Host) -> Discovery | None:
-    """Return how to find the group; a file that is not there yet is awaited for some time.
+    """Return how to find the cluster; a file that is not there yet is awaited for some time.
 
     :raises AwaitedFileError: when the file does not come.
     :raises ElectionError: as `discovery_of`.
@@ -72,7 +73,7 @@ def _is_outdated(discovery: Discovery | None, host: Host) -> bool:
 
 
 def discovery_of(config: RaftConfig) -> Discovery | None:
-    """Return how to find the group; None where the configuration lists its members. May block.
+    """Return how to find the cluster; None where the configuration lists its members. May block.
 
     :raises AwaitedFileError: when the file is not there yet.
     :raises ElectionError: when it cannot be read.
@@ -88,7 +89,7 @@ def discovery_of(config: RaftConfig) -> Discovery | None:
 
 
 def discovery_in(content: GroupFile, path: Path) -> Discovery:
-    """Return how to find the group by the group file that was read from `path`.
+    """Return how to find the cluster by the group file that was read from `path`.
 
     :raises ElectionError: when an address in it is wrong.
     """

@@ -13,8 +13,9 @@ from kubevip import DrainedBackends
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._wire.codec import Ping
 
-#: A member that is unfit for all its groups, or for more than so many, says `ALL_GROUPS`; no group has that name.
-MOST_UNFIT, ALL_GROUPS = 100, ""
+#: A member that is unfit for all its groups, or for more than this many, sends `ALL_GROUPS`, which no group is called.
+MAX_UNFIT_GROUPS = 100
+ALL_GROUPS = ""
 
 #: The text of the drained backends goes in pieces, because a frame takes short strings only.
 PIECE_LENGTH = 250
@@ -24,7 +25,8 @@ class Gossip:
     """Adds this member's facts to its pings, and remembers those of its peers."""
 
     def __init__(self, node: Node, drained: DrainedBackends) -> None:
-        self._node, self._drained = node, drained
+        self._node = node
+        self._drained = drained
         self._unfit: dict[str, frozenset[str]] = {}  # by peer
         drained.is_shared = True
 
@@ -34,7 +36,7 @@ class Gossip:
         unfit = tuple([offer.group for offer in offers.offers if offer.fitness <= 0])
         is_unable = offers.is_leaving or self._node.outbox.is_hung(now) or len(unfit) == len(offers.offers)
         is_unable = is_unable or not self._node.leases.readiness.is_ready(now)
-        unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MOST_UNFIT else unfit
+        unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MAX_UNFIT_GROUPS else unfit
         text = self._drained.text.value
         drained = tuple([text[at : at + PIECE_LENGTH] for at in range(0, len(text), PIECE_LENGTH)])
         return evolve(ping, unfit=unfit, drained=drained)
@@ -47,21 +49,22 @@ class Gossip:
     def find_groups_without_spare(self, silent: Collection[str]) -> list[str] | None:
         """Return the groups held here that no other member is known to be able to take over.
 
-        Returns None where nobody is meant to take over, and where only another guest could: guests do not speak with
-        one another.
+        Returns None where nobody is meant to take over, and where only another non-voter could: non-voters do not speak
+        with one another.
 
         :param silent: the members that do not answer.
         """
         node = self._node
-        others = [it.name for it in (*node.records, *node.guests.values()) if not it.is_witness]
-        if not (others := [name for name in others if name != node.process.name]):
+        others = [it.name for it in (*node.records, *node.non_voters.values()) if not it.is_witness]
+        others = [name for name in others if name != node.process.name]
+        if not others:
             return None
-        said = [
+        reported = [
             self._unfit[name]
             for name in others
             if name in self._unfit and name in node.roster.peers and name not in silent
         ]
-        able = [unfit for unfit in said if ALL_GROUPS not in unfit]
+        able = [unfit for unfit in reported if ALL_GROUPS not in unfit]
         held = node.state.holdings.keys()
         without_spare = sorted(held & frozenset[str].intersection(*able) if able else held)
         knows_all = all(name in node.roster.peers for name in others)

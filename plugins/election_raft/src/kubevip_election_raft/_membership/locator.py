@@ -1,7 +1,7 @@
-"""Finds members that have new addresses, in a group that nobody lists.
+"""Finds members whose addresses have changed, in a self-organizing cluster.
 
-The leader writes a member's new address into the log, but without a majority there is no leader. Until then a member
-also tries each peer where that peer says it listens, and where other members know it.
+The leader writes a member's new address into the log, but without a quorum there is no leader. So a member also tries
+the address that a peer has reported itself, and the addresses that other members know for it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kubevip import IPAddress
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._membership.lookup import NoGroup
+from kubevip_election_raft._membership.lookup import NoCluster
 from kubevip_election_raft._membership.search import look_up_all
 from kubevip_election_raft._membership.start_state import endpoint_of
 from kubevip_election_raft._tls.keyring import Keyring
@@ -32,7 +32,10 @@ class Locator:
     def __init__(
         self, node: Node, transport: Transport, identity: Identity, keyring: Keyring, virtual_ip: IPAddress | None
     ) -> None:
-        self._node, self._transport, self._identity, self._keyring = node, transport, identity, keyring
+        self._node = node
+        self._transport = transport
+        self._identity = identity
+        self._keyring = keyring
         self._virtual_ip = virtual_ip
 
     def note_records(self, records: Iterable[MemberRecord]) -> None:
@@ -42,28 +45,28 @@ class Locator:
         self._transport.set_listed({name: at for name, at in found.items() if at != links[name].endpoint})
 
     async def locate(self, address: IPAddress) -> str:
-        """Ask at `address` for a member of this group, and return its name.
+        """Ask at `address` for a member of this cluster, and return its name.
 
         :raises ElectionError: when no other member answers there.
         """
         found = await self._ask([Endpoint(address=address, port=self._identity.own.port)])
-        if isinstance(found, NoGroup):
+        if isinstance(found, NoCluster):
             raise ElectionError(f"no other member answers at {address} ({found.why}): name another member's address")
         return found
 
-    async def run(self, places: Sequence[Endpoint]) -> None:
-        """Ask at `places` whenever this member knows no leader, until cancelled."""
+    async def run(self, endpoints: Sequence[Endpoint]) -> None:
+        """Ask at `endpoints` whenever this member knows no leader, until cancelled."""
         while True:
             await sleep(SEARCH_SECONDS)
             if self._node.state.leader is None:
-                await self._ask([place for place in places if place != self._identity.own])
+                await self._ask([endpoint for endpoint in endpoints if endpoint != self._identity.own])
 
-    async def _ask(self, places: Sequence[Endpoint]) -> str | NoGroup:
-        found = await look_up_all(places, self._identity, self._keyring)
-        if isinstance(found, NoGroup):
+    async def _ask(self, endpoints: Sequence[Endpoint]) -> str | NoCluster:
+        found = await look_up_all(endpoints, self._identity, self._keyring)
+        if isinstance(found, NoCluster):
             return found
         if found.answered_by not in self._transport.links:
-            return NoGroup(f"{found.answered_by} is there")
+            return NoCluster(f"{found.answered_by} is there")
         self.note_records(found.members)
         if found.answered_at is not None and found.answered_at.address != self._virtual_ip:
             self._transport.set_listed({found.answered_by: found.answered_at})

@@ -1,4 +1,4 @@
-"""Asks at a virtual IP which group holds it, for a machine that knows no member yet."""
+"""Asks at an address, usually the virtual IP, which cluster is there. For a machine that knows no member yet."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ ANSWER_SECONDS = 0.5
 
 
 @frozen(kw_only=True)
-class FoundGroup:
-    """The group that holds the address: the member that answered, all members, and the epoch."""
+class FoundCluster:
+    """The cluster that holds the address: the member that answered, all members, and the epoch."""
 
     answered_by: str
     members: tuple[MemberRecord, ...]
@@ -29,18 +29,18 @@ class FoundGroup:
 
 
 @frozen
-class NoGroup:
-    """No member of the group answered; `why` in a few words."""
+class NoCluster:
+    """No member of the cluster answered; `why` in a few words."""
 
     why: str
     has_other_keys: bool = False
-    """A member of another group answered, and one side refused the other's keys."""
+    """A member of another cluster answered, and one side refused the other's keys."""
     is_other_cluster: bool = False
-    """A member accepted the keys, but its group has another name."""
+    """A member accepted the keys, but its cluster has another name."""
 
 
-async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
-    """Return the group whose member answers at `at`; takes ANSWER_SECONDS at most.
+async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundCluster | NoCluster:
+    """Return the cluster whose member answers at `at`; takes ANSWER_SECONDS at most.
 
     :param identity: of this machine, which has to prove its name, as the member that answers does.
     """
@@ -50,30 +50,32 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
             with new_connection(identity.own) as plain:
                 connection = Connection(plain, keyring.channel(is_server=False))
                 await connect(plain, at)
-                await connection.shake_hands()
+                await connection.handshake()
                 connection.write(identity.encode(Hello(to=ANYBODY, software=identity.software)))
                 frames = await read_first_frames(connection, Decoder(LARGEST_FRAME_BYTES, versions=identity.versions))
-                return _group_of(frames[0], connection.peer_names, identity, at) if frames else NoGroup("refused")
+                return _cluster_of(frames[0], connection.peer_names, identity, at) if frames else NoCluster("refused")
         except ConnectionRefusedError:
             why = "refused"
         except OSError as error:
             why = str(error.strerror or "no answer").lower()
         except (ChannelError, FrameError) as error:
-            return NoGroup(str(error), has_other_keys=isinstance(error, WrongCaError))
-    return NoGroup(why)
+            return NoCluster(str(error), has_other_keys=isinstance(error, WrongCaError))
+    return NoCluster(why)
 
 
-def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity, at: Endpoint) -> FoundGroup | NoGroup:
-    """Return the group that a first frame describes."""
+def _cluster_of(
+    frame: Frame, proven: tuple[str, ...] | None, identity: Identity, at: Endpoint
+) -> FoundCluster | NoCluster:
+    """Return the cluster that a first frame describes."""
     answer = frame.message
     if frame.cluster != identity.cluster or not isinstance(answer, Welcome):
-        return NoGroup("wrong cluster", is_other_cluster=True)
+        return NoCluster("wrong cluster", is_other_cluster=True)
     if frame.sender.name not in (proven or ()):
-        return NoGroup(f"its certificate is not for {frame.sender.name}")
+        return NoCluster(f"its certificate is not for {frame.sender.name}")
     if answer.refusal:
-        return NoGroup(answer.refusal)
+        return NoCluster(answer.refusal)
     if answer.introduction is None or not answer.introduction.has_state:
-        return NoGroup(f"{frame.sender.name} is there, and is no member yet")
-    return FoundGroup(
+        return NoCluster(f"{frame.sender.name} is there, and is no member yet")
+    return FoundCluster(
         answered_by=frame.sender.name, members=answer.introduction.members, epoch=frame.epoch, answered_at=at
     )

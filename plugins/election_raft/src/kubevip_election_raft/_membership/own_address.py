@@ -1,4 +1,4 @@
-"""Chooses the address by which others reach a machine whose configuration does not say it. No input or output."""
+"""Chooses the address at which peers reach a machine, if its configuration names none. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ def own_address(machine: Machine, near: IPAddress, before: str = "") -> IPAddres
 
     :param before: the one that it had before, which stays as long as it is there.
     """
-    device = machine.interface(machine.device_for(near))
+    interface = machine.interface(machine.device_for(near))
     found = [
         each
-        for each in (device.addresses if device is not None else ())
+        for each in (interface.addresses if interface is not None else ())
         if each.version == near.version and each.network.prefixlen < each.max_prefixlen and each.ip != near
     ]
     found.sort(key=lambda each: (str(each.ip) != before, near not in each.network))

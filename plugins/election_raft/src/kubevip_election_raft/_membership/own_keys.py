@@ -1,4 +1,4 @@
-"""The keys with which a member speaks to others: from a folder that an operator filled, or made by a shared key."""
+"""Finds a member's certificates: in a directory that an operator has filled, or derived from a shared key."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from kubevip_election_raft._tls.keys import MADE_BY, KeysError, NoKeysError
 
 logger = logging.getLogger("kubevip.raft")
 
-#: An SD card that reads a hundred modules for the first time needs some.
+#: The time limit for deriving certificates. An SD card needs several seconds to read a hundred modules.
 MAKING_SECONDS = 30
 
-#: The folder, in the state directory, of the keys that a member made itself.
+#: The directory, in the state directory, of the keys that a member made itself.
 OWN_KEYS = "raft-keys"
 
 #: How often a member checks whether the shared key has changed.
@@ -33,7 +33,7 @@ WATCH_SECONDS = 5.0
 
 
 class AwaitedKeysError(Awaited, ElectionError):
-    """There are no keys yet: their folder may be mounted later, or an operator copies them there."""
+    """There are no keys yet: their directory may be mounted later, or an operator copies them there."""
 
 
 class RefusedError(Permanent, ElectionError):
@@ -41,23 +41,23 @@ class RefusedError(Permanent, ElectionError):
 
 
 class AnotherKeyError(ElectionError):
-    """The machines of the group have another key now, and with it another group."""
+    """The shared key has changed, so the member must restart with new certificates."""
 
 
 @frozen(kw_only=True)
 class OwnKeys:
-    """The keyring of a member, and the cluster that they are good for. `shared` is the key that they were made by."""
+    """A member's keyring, and the cluster that it is valid for. `shared` is the key that it was derived from."""
 
     keyring: Keyring
     cluster: str
     shared: SharedKey | None = None
-    folder: Path | None = None
-    """Their folder, in a group that finds its members itself."""
+    directory: Path | None = None
+    """Their directory, in a cluster that finds its members itself."""
 
 
 @frozen(kw_only=True)
 class SharedKey:
-    """A key that all machines of a group have: its file, and its SHA-256, which reveals nothing of the key."""
+    """A key that all machines of a cluster have: its file, and its SHA-256, which reveals nothing of the key."""
 
     path: Path
     hex: str
@@ -71,7 +71,7 @@ class SharedKey:
         return cls(path=path, hex=sha256(path.read_bytes()).hexdigest())
 
     async def watch(self) -> None:
-        """Wait until the file has another key; the same one may be written anew, as k3s does at each start.
+        """Wait until the file has another key; the same one may be written again, as k3s does at each start.
 
         :raises AnotherKeyError: always, at that time.
         """
@@ -87,16 +87,18 @@ class SharedKey:
 
 
 def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> OwnKeys:
-    """Return the keys of this member, or none where that was allowed or nobody is there to speak to. May block.
+    """Return this member's certificates; none if plain TCP is allowed or the member is alone. May block.
 
     :raises AwaitedKeysError: when there are none yet.
     :raises RefusedError: when they cannot be used.
     """
     if discovery is not None:
-        folder = config.pki_folder
+        directory = config.pki_directory
         if discovery.ca_key is not None:
             return _make_keys(config, discovery.ca_key, host)
-        return OwnKeys(keyring=_load(config, folder, host.node_name), cluster=cluster_of(config, folder), folder=folder)
+        return OwnKeys(
+            keyring=_load(config, directory, host.node_name), cluster=cluster_of(config, directory), directory=directory
+        )
     if len(config.members) == 1:
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)
     if config.insecure or host.allow_insecure:
@@ -104,11 +106,11 @@ def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> Ow
             "members speak plain TCP, without keys: any program that connects from a member's address can vote"
         )
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)
-    return OwnKeys(keyring=_load(config, config.pki_folder, host.node_name), cluster=config.cluster)
+    return OwnKeys(keyring=_load(config, config.pki_directory, host.node_name), cluster=config.cluster)
 
 
-def no_keys(config: RaftConfig, name: str, error: KeysError) -> str:
-    """Say why there are no keys to speak with, and name the remedy."""
+def explain_missing_certificates(config: RaftConfig, name: str, error: KeysError) -> str:
+    """Return why the member has no usable certificates, and how to fix that."""
     if not isinstance(error, NoKeysError):
         return str(error)
     names = ",".join(member.name for member in config.members) or "NAME,..."
@@ -124,22 +126,22 @@ def no_keys(config: RaftConfig, name: str, error: KeysError) -> str:
     )
 
 
-def _load(config: RaftConfig, folder: Path, name: str) -> Keyring:
+def _load(config: RaftConfig, directory: Path, name: str) -> Keyring:
     try:
-        return Keyring.load(folder, name)
+        return Keyring.load(directory, name)
     except NoKeysError as error:
-        raise AwaitedKeysError(no_keys(config, name, error)) from error
+        raise AwaitedKeysError(explain_missing_certificates(config, name, error)) from error
     except KeysError as error:
-        raise RefusedError(no_keys(config, name, error)) from error
+        raise RefusedError(explain_missing_certificates(config, name, error)) from error
 
 
 def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
-    """Return keys that are made by a key that all machines of the group have.
+    """Return certificates that are derived from the key that all machines of the cluster share.
 
-    The cluster is named after it: leftovers of another cluster, on the disk or in the network, do not belong to this
-    one.
+    The cluster's name includes the derived CA. So state or members left over from another cluster are not mistaken for
+    this cluster.
     """
-    folder = host.state_dir / OWN_KEYS
+    directory = host.state_dir / OWN_KEYS
     try:
         found = SharedKey.read(shared)
     except FileNotFoundError:
@@ -149,35 +151,35 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
     except OSError as error:
         raise RefusedError(f"{shared}: {error.strerror}") from error
     wanted = {"shared": found.hex, "name": host.node_name}
-    if not wanted.items() <= _made_by(folder).items():
-        _run_maker(shared, host.node_name, folder)
-    made_by = _made_by(folder)
+    if not wanted.items() <= _read_origin(directory).items():
+        _run_key_derivation(shared, host.node_name, directory)
+    made_by = _read_origin(directory)
     if not wanted.items() <= made_by.items():
         raise ElectionError(f"{shared} was replaced just now")
-    keyring = _load(config, folder, host.node_name)
-    return OwnKeys(keyring=keyring, cluster=cluster_of(config, folder), shared=found, folder=folder)
+    keyring = _load(config, directory, host.node_name)
+    return OwnKeys(keyring=keyring, cluster=cluster_of(config, directory), shared=found, directory=directory)
 
 
-def _made_by(folder: Path) -> Mapping[str, object]:
-    """Return the record of the shared key that made the keys in `folder`; nothing for keys that were copied."""
+def _read_origin(directory: Path) -> Mapping[str, object]:
+    """Return the record of the shared key that made the keys in `directory`; nothing for keys that were copied."""
     try:
-        made: object = json.loads((folder / MADE_BY).read_text())
+        made: object = json.loads((directory / MADE_BY).read_text())
     except (OSError, ValueError):
         return {}
     return cast("Mapping[str, object]", made) if isinstance(made, dict) else {}
 
 
-def cluster_of(config: RaftConfig, folder: Path) -> str:
-    """Return the name of the cluster, with that of the authority if a shared key made the keys in `folder`."""
-    made_by = _made_by(folder)
+def cluster_of(config: RaftConfig, directory: Path) -> str:
+    """Return the name of the cluster, with that of the authority if a shared key made the keys in `directory`."""
+    made_by = _read_origin(directory)
     return f"{config.cluster} {made_by['authority']}" if "authority" in made_by else config.cluster
 
 
-def _run_maker(shared: Path, name: str, folder: Path) -> None:
-    """Make the keys in a process of their own."""
+def _run_key_derivation(shared: Path, name: str, directory: Path) -> None:
+    """Derive the certificates in a separate process."""
     import subprocess
 
-    command = [sys.executable, "-P", "-m", "kubevip_election_raft._tls.derived_keys", str(shared), name, str(folder)]
+    command = [sys.executable, "-P", "-m", "kubevip_election_raft._tls.derived_keys", str(shared), name, str(directory)]
     try:
         made = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=MAKING_SECONDS, check=False

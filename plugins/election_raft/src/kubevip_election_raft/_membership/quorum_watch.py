@@ -7,7 +7,7 @@ from collections.abc import Callable
 from anyio import sleep
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.promise.readiness import TRIAL_SECONDS
+from kubevip_election_raft._consensus.promise.readiness import PROBE_INTERVAL_SECONDS
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._membership.rejoin import Rejoin
 
@@ -30,4 +30,4 @@ async def watch_quorum(driver: Driver, rejoin: Rejoin, changed: Callable[[], Non
         if is_ready != was_ready:
             changed()
         was_ready = is_ready
-        await sleep(TRIAL_SECONDS if is_ready else RETRY_SECONDS)
+        await sleep(PROBE_INTERVAL_SECONDS if is_ready else RETRY_SECONDS)

@@ -1,7 +1,7 @@
-"""Removes, as leader, members that are gone, in a group that organizes itself.
+"""Removes absent non-voters from a self-organizing cluster. Runs on the leader.
 
-Every voter goes on looking for a guest that stays away, so it is removed: after an hour, or within seconds if its
-cluster has deleted it. It may come back, as a guest again.
+Every voter keeps trying to connect to an absent non-voter. So the leader removes it after an hour, or within seconds if
+Kubernetes has deleted its Node. The machine can join again later.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from anyio import sleep
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
+from kubevip_election_raft._consensus.state.leader import NON_VOTER_SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._election import RaftElection
 
 logger = logging.getLogger("kubevip.raft")
 
-#: A guest counts as deleted when nothing was heard of it for so long.
+#: A non-voter is removed after it has been absent for this long.
 GONE_SECONDS = 3600.0
 
-#: For how long a guest may be silent that is there.
+#: A non-voter counts as absent after this much silence.
 SILENCE_SECONDS = 30.0
 
 #: The interval of these checks.
@@ -30,15 +30,15 @@ POLL_SECONDS = 2.0
 
 
 class Absences:
-    """Since when guests have been away, as far as this leader knows."""
+    """Since when non-voters have been away, as far as this leader knows."""
 
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
 
-    def find_overdue_guests(self, heard_at: Mapping[str, float], now: float) -> list[str]:
-        """Return the guests that have been away for too long.
+    def find_overdue_non_voters(self, heard_at: Mapping[str, float], now: float) -> list[str]:
+        """Return the non-voters that have been away for too long.
 
-        :param heard_at: when each guest was heard last; minus infinity for never, which says nothing of how long.
+        :param heard_at: when each non-voter was heard last; minus infinity for never, which says nothing of how long.
         """
         away = [name for name, at in heard_at.items() if now - at > SILENCE_SECONDS]
         self._since = {name: self._since.get(name, now) for name in away}
@@ -46,23 +46,26 @@ class Absences:
 
 
 def find_deleted(node: Node, now: float) -> list[str]:
-    """Return the guests of a leader that are deleted and silent. One that still runs would only ask to come back."""
-    since = now - GUEST_SILENCE_SECONDS
+    """Return the non-voters of a leader that are deleted and silent.
+
+    One that still runs would only ask to come back.
+    """
+    since = now - NON_VOTER_SILENCE_SECONDS
     deleted = node.roster.cluster.deleted
-    return [name for name in node.guests if name in deleted and node.roster.peers[name].alive_at < since]
+    return [name for name in node.non_voters if name in deleted and node.roster.peers[name].alive_at < since]
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:
-    """Remove absent and deleted guests while this member leads, until cancelled."""
+    """Remove absent and deleted non-voters while this member leads, until cancelled."""
     absences = Absences()
     while True:
         await sleep(POLL_SECONDS)
         if node.state.role is not Role.LEADER:
-            absences = Absences()  # a follower does not hear guests
+            absences = Absences()  # a follower cannot tell whether non-voters are absent
             continue
         now = clock()
-        guests = {name: node.roster.peers[name].heard_at for name in node.guests if name in node.roster.peers}
-        reasons = dict.fromkeys(absences.find_overdue_guests(guests, now), "it stays away")
+        non_voters = {name: node.roster.peers[name].heard_at for name in node.non_voters if name in node.roster.peers}
+        reasons = dict.fromkeys(absences.find_overdue_non_voters(non_voters, now), "it stays away")
         reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
         for name, why in reasons.items():
             try:

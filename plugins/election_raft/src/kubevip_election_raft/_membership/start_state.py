@@ -28,7 +28,7 @@ from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
-from kubevip_election_raft._membership.search import search_group
+from kubevip_election_raft._membership.search import search_cluster
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
 
@@ -37,14 +37,14 @@ logger = logging.getLogger("kubevip.raft")
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 DISK_ID_BITS = 48
 
-#: By state folder, how often a member was opened by this process: peers must not take the next one for the one before,
-#: whose rounds and versions are ahead of its own.
+#: By state directory, how often this process has opened a member. Each opening gets its own incarnation, because peers
+#: would otherwise compare its rounds and versions with the higher ones of the previous opening.
 _openings: Counter[Path] = Counter()
 
 
 @frozen(kw_only=True)
 class StartState:
-    """A member before it takes part. It hears the `listed` members until its log names the members."""
+    """A member's state before it starts. It accepts the `listed` members as peers until its log names the members."""
 
     identity: Identity
     own: MemberRecord
@@ -77,12 +77,12 @@ async def begin(
     clock: Callable[[], float],
     before: Process | None = None,
 ) -> StartState:
-    """Read the state of this machine, which has locked its `storage`, and find its group.
+    """Read the state of this machine, which has locked its `storage`, and find its cluster.
 
-    :param before: the process of the previous version of kubevip, to go on as the same one.
+    :param before: the process of the previous version of kubevip, to continue as the same one.
 
     :raises NoAddressError: when it has no address for others yet.
-    :raises NoGroupError: when its group is to be found, and nobody answers yet.
+    :raises NoClusterError: when its cluster is to be found, and nobody answers yet.
     :raises ElectionError: when its state cannot be used.
     """
     group_file = discovery.group_file if discovery is not None else None
@@ -105,11 +105,12 @@ async def begin(
     )
     if discovery is None:
         return StartState(identity=identity, own=own, saved=saved, listed=config.records)
-    if known := members_of(saved):
+    known = members_of(saved)
+    if known:
         others = tuple(record for record in known if record.name != own.name)
         return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
     at = discovery.endpoints(config.port)
-    found = await search_group(
+    found = await search_cluster(
         at,
         identity,
         keys.keyring,

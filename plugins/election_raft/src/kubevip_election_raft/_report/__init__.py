@@ -1,1 +1,1 @@
-"""Reports on the group for people: `status`, `check`, `doctor` and the log."""
+"""The texts about the cluster for operators, in `status`, `check`, `doctor` and the log."""

@@ -9,7 +9,7 @@ from kubevip import Description, IPAddress, Opening, Outlook, Place, Problem, Se
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._membership.own_address import own_address
-from kubevip_election_raft._membership.own_keys import no_keys
+from kubevip_election_raft._membership.own_keys import explain_missing_certificates
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -18,7 +18,7 @@ STOP_MS = 15
 
 
 def describe(config: RaftConfig, outlook: Outlook) -> Description:
-    """Say how the member votes, listens and how long clients wait; each problem names its place in the section."""
+    """Report how the member votes, listens and how long clients wait; each problem names its place in the section."""
     if config.join is not None:
         return _describe_search(config, config.join, outlook)
     if config.group_file is not None:
@@ -39,7 +39,8 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     position = config.members.index(own)
     if not outlook.machine.device_of(own.address):
         problems.append(_warning(f"{own.address} is not an address of this machine", "members", position, "address"))
-    if differs := _difference(config, own, outlook):
+    differs = _difference(config, own, outlook)
+    if differs:
         problems.append(_warning(differs, "members"))
     if len(config.members) == 1:
         line = f"{own.name} alone, quorum 1, listens nowhere"
@@ -65,7 +66,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
 
 
 def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> Description:
-    """Describe a member whose group finds its members itself."""
+    """Describe a member whose cluster finds its members itself."""
     problems: list[Problem] = []
     address = config.address or own_address(outlook.machine, join)
     if address is None:
@@ -95,31 +96,36 @@ def _outages(config: RaftConfig) -> str:
 
 
 def _problems_of_keys(config: RaftConfig, name: str, address: IPAddress | None, outlook: Outlook) -> Iterator[Problem]:
-    """Judge the keys on this machine, which need not be there where the plan is another machine's."""
-    path = "pki" if config.pki is not None else "members" if config.members else "join"
+    """Validate the certificates on this machine. They may be absent if the plan is for another machine."""
+    if config.pki is not None:
+        path = "pki"
+    elif config.members:
+        path = "members"
+    else:
+        path = "join"
     try:
-        keys = load_keys(config.pki_folder, name)
+        keys = load_keys(config.pki_directory, name)
     except KeysError as error:
         is_here = address is not None and bool(outlook.machine.device_of(address))
         severity = Severity.ERROR if is_here and not isinstance(error, HiddenKeysError) else Severity.WARNING
-        yield _problem(no_keys(config, name, error), path, severity=severity)
+        yield _problem(explain_missing_certificates(config, name, error), path, severity=severity)
         return
     for warning in keys.warnings:
         yield _warning(warning, path)
 
 
 def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
-    """Say how the listed members differ from the agreed ones, by the state on this machine's disk."""
-    if outlook.state_dir is None or not os.access(folder := outlook.state_dir / "raft", os.R_OK):
+    """Describe how the configured members differ from the members in the state on this machine's disk."""
+    if outlook.state_dir is None or not os.access(directory := outlook.state_dir / "raft", os.R_OK):
         return ""
     # These imports load the whole protocol, which a file alone does not need.
     from kubevip_election_raft._consensus.values.epoch import members_of
     from kubevip_election_raft._disk.storage import Storage
     from kubevip_election_raft._report.notices import difference
 
-    storage = Storage(folder, cluster=config.cluster, member=own.name)
+    storage = Storage(directory, cluster=config.cluster, member=own.name)
     try:
-        agreed = members_of(storage.load(only_looks=True))
+        agreed = members_of(storage.load(read_only=True))
     except ElectionError:  # this user may not read it, or it is another member's: the start reports that
         return ""
     is_in = any(record.name == own.name for record in agreed)

@@ -16,7 +16,7 @@ from kubevip.errors import ElectionError
 from kubevip.status import read_status
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._consensus.values.timing import Timing
-from kubevip_election_raft._machine.pace import (
+from kubevip_election_raft._machine.calibration import (
     best_of,
     describe_refusal,
     measure_late_seconds,
@@ -27,15 +27,18 @@ from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, listening, new_connection
 
 #: So often a block is written and synced; the slowest counts.
-SYNCS, BLOCK_BYTES = 10, 4096
+SYNCS = 10
+BLOCK_BYTES = 4096
 
 CONNECT_SECONDS = 1.0
 
 
 async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Measure disk and timers; where no daemon runs, which knows better, try the port and the other members."""
-    timing, findings = config.time_spans, list[Finding]()
-    if priority := priority_for(config):
+    """Measure the disk and the timers. If no daemon runs, also test the port and the other members."""
+    timing = config.time_spans
+    findings = list[Finding]()
+    priority = priority_for(config)
+    if priority:
         is_real_time = _has_real_time(priority, outlook)
         timing = timing if is_real_time else timing_without_real_time(config)
         if is_real_time or outlook.status is not None or os.geteuid() == 0:  # a unit may grant a user more than a shell
@@ -51,10 +54,12 @@ async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
 def _has_real_time(priority: int, outlook: Outlook) -> bool:
     """Return whether the running daemon has real-time scheduling; without one, whether this process can get it."""
     elections = read_status(outlook.status).elections
-    if said := [it.is_real_time for it in elections if it.is_real_time is not None]:
-        return all(said)
+    reported = [it.is_real_time for it in elections if it.is_real_time is not None]
+    if reported:
+        return all(reported)
     if sys.platform == "linux":
-        policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
+        policy = os.sched_getscheduler(0)
+        parameters = os.sched_getparam(0)
         try:
             os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(priority))
         except OSError:
@@ -74,20 +79,20 @@ def _scheduling(config: RaftConfig, *, is_real_time: bool) -> Finding:
 
 
 async def _disk(timing: Timing, outlook: Outlook) -> Finding:
-    folder = outlook.state_dir or Path("/")
-    while not folder.is_dir():
-        folder = folder.parent
+    directory = outlook.state_dir or Path("/")
+    while not directory.is_dir():
+        directory = directory.parent
     try:
         seconds = await best_of(
-            lambda: to_thread.run_sync(_sync_seconds, folder), lambda seconds: timing.for_disk(seconds) == timing
+            lambda: to_thread.run_sync(_sync_seconds, directory), lambda seconds: timing.for_disk(seconds) == timing
         )
     except OSError as error:
         return Finding(
-            fact=f"{folder} cannot be written: {error.strerror}",
+            fact=f"{directory} cannot be written: {error.strerror}",
             consequence="a member that cannot save its vote gives none, and does not start",
             remedy="run as the daemon's user; free space, or name another place with --state-dir",
         )
-    fact = f"a sync of {folder} takes up to {seconds * 1000:.0f} ms"
+    fact = f"a sync of {directory} takes up to {seconds * 1000:.0f} ms"
     if timing.for_disk(seconds) == timing:
         return Finding(fact=fact)
     return Finding(
@@ -98,10 +103,10 @@ async def _disk(timing: Timing, outlook: Outlook) -> Finding:
     )
 
 
-def _sync_seconds(folder: Path) -> float:
+def _sync_seconds(directory: Path) -> float:
     """Return how long it takes at most to save a block there; leaves nothing behind."""
     slowest = 0.0
-    with tempfile.TemporaryFile(dir=folder) as file:
+    with tempfile.TemporaryFile(dir=directory) as file:
         for number in range(SYNCS):
             began = perf_counter()
             os.pwrite(file.fileno(), bytes(BLOCK_BYTES), number * BLOCK_BYTES)
@@ -116,7 +121,7 @@ def _timers(timing: Timing, late_seconds: float) -> Finding:
         return Finding(fact=fact)
     return Finding(
         fact=fact,
-        consequence=f"the time spans bear {timing.slack_seconds * 1000:.0f} ms: there may be false elections, each a "
+        consequence=f"this timing tolerates {timing.slack_seconds * 1000:.0f} ms: there may be false elections, each a "
         "short interruption",
         remedy="give this machine less to do, remove a CPU quota, or set `timing: relaxed`",
     )
@@ -141,7 +146,8 @@ async def _members(config: RaftConfig, own: MemberConfig) -> Sequence[Finding]:
         if member is own:
             continue
         there = Endpoint(address=member.address, port=config.port_of(member))
-        if problem := await _reach(here, there):
+        problem = await _reach(here, there)
+        if problem:
             silent += 1
             findings.append(
                 Finding(

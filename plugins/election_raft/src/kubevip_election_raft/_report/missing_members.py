@@ -1,4 +1,4 @@
-"""Logs which members are not heard: the next one that is lost may cost the majority."""
+"""Logs which members are unreachable, because the loss of one more may cost the quorum."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from anyio import sleep
 
 logger = logging.getLogger("kubevip.raft")
 
-#: A member that was silent for so long is missing: a restart takes less.
+#: A member that was silent for this long is missing: a restart takes less.
 MISSING_SECONDS = 3.0
 
 
 class MissingMembers:
-    """Knows which members were missing when it looked last; it begins at `now`."""
+    """Tracks which members were missing at the last check. The tracking starts at `now`."""
 
     def __init__(self, now: float) -> None:
         self._began_at = now
@@ -27,9 +27,11 @@ class MissingMembers:
         """
         missing = {name for name, at in heard_at.items() if now - max(at, self._began_at) > MISSING_SECONDS}
         count = count_heard(len(heard_at) + 1, len(missing))
-        if lost := sorted(missing - self._missing):
+        lost = sorted(missing - self._missing)
+        if lost:
             yield logging.WARNING, f"{_listed(lost)} not heard: {count}"
-        if back := sorted((self._missing - missing) & heard_at.keys()):
+        back = sorted((self._missing - missing) & heard_at.keys())
+        if back:
             yield logging.INFO, f"{_listed(back)} heard again: {count}"
         self._missing = frozenset(missing)
 
@@ -37,13 +39,14 @@ class MissingMembers:
         """Look once a second and write the log, until cancelled."""
         while True:
             await sleep(1)
-            for level, said in self.find_changes(heard_at(), clock()):
-                logger.log(level, "%s", said)
+            for level, text in self.find_changes(heard_at(), clock()):
+                logger.log(level, "%s", text)
 
 
 def count_heard(members: int, silent: int) -> str:
-    """Say how many members are heard, this one included, and how many a majority is."""
-    heard, needed = members - silent, members // 2 + 1
+    """Return a text with the number of reachable members, including this one, and the number that a quorum needs."""
+    heard = members - silent
+    needed = members // 2 + 1
     return f"{heard} of {members} members {_are(heard)} heard, {needed} {_are(needed)} needed"
 
 

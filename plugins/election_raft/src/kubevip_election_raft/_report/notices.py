@@ -16,7 +16,7 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 
-#: `kubevip raft replace` removes a member and adds it again. So a removal causes advice only after so long.
+#: `kubevip raft replace` removes a member and adds it again. So a removal causes advice only after this long.
 REPLACE_SECONDS = 5.0
 
 
@@ -30,7 +30,7 @@ class Notices:
         """
         self._finds_itself = finds_itself
         self._logged: frozenset[str] = frozenset()
-        self._looked_at: tuple[object, ...] = ()
+        self._last_sources: tuple[object, ...] = ()
         self._is_overloaded = False
         self._member_count = 0
         self._quiet_until = -math.inf
@@ -57,15 +57,15 @@ class Notices:
             node.roster.offers.lacks_quorum,
             node.placing is not None and node.placing.watchdog.on_probation,
         )
-        if sources == self._looked_at:
+        if sources == self._last_sources:
             return
-        self._looked_at = sources
-        said = [*describe_lease_failures(node)]
+        self._last_sources = sources
+        lines = [*describe_lease_failures(node)]
         if not self._finds_itself:  # else a node waits only for a moment, and there is no list to compare with
-            said += [describe_wait(node, own), describe_configuration(node), *describe_others(node, now)]
+            lines += [describe_wait(node, own), describe_configuration(node), *describe_others(node, now)]
             if node.lost_disks.cost_quorum:  # absent members are logged elsewhere, and may just be starting
-                said.append(describe_lost_quorum(node, now))
-        notices = frozenset(filter(None, said))
+                lines.append(describe_lost_quorum(node, now))
+        notices = frozenset(filter(None, lines))
         # Once, although its figures change. Overload is expected during a stop.
         if node.overload.is_active and not (self._is_overloaded or node.roster.offers.is_leaving):
             self._is_overloaded = True
@@ -107,43 +107,43 @@ def describe_wait(node: Node, own: Endpoint) -> str:
 
 
 def describe_configuration(node: Node) -> str:
-    """Say how the members of the group differ from the list in this member's configuration; "" if they do not."""
+    """Report how the members of the cluster differ from the list in this member's configuration; "" if they do not."""
     if node.roster.membership is not Membership.MEMBER:
         return ""
     return difference(node.roster.introductions.listed, node.records, node.process.name)
 
 
 def describe_overload(node: Node) -> str:
-    """Say that this member cannot keep up, with the consequences; "" if it can."""
+    """Report that this member cannot keep up, with the consequences; "" if it can."""
     if not node.overload.is_active:
         return ""
     late, promise = (round(seconds * 1000) for seconds in (node.overload.longest_seconds, node.timing.promise_seconds))
     return (
         f"{node.process.name} is overloaded: heartbeats were up to {late} ms late. It keeps what it holds and takes "
         f"more only as a last resort. If it is lost, it is replaced after {promise} ms. Give this machine more "
-        "processor time, or set `timing: relaxed`"
+        "CPU time, or set `timing: relaxed`"
     )
 
 
 def difference(listed: Sequence[MemberRecord], agreed: Sequence[MemberRecord], own: str) -> str:
-    """Say how the configuration of `own` differs from the agreed members; "" if it does not.
+    """Report how the configuration of `own` differs from the committed members; "" if it does not.
 
-    The address of `own` itself does not matter: the group takes it from that member.
+    The address of `own` itself does not matter: the cluster takes it from that member.
     """
     ours, theirs = ({record.name: record for record in records} for records in (listed, agreed))
-    said = [f"{name} is in the file, but no member" for name in ours.keys() - theirs.keys()]
-    said += [f"{name} is a member, but not in the file" for name in theirs.keys() - ours.keys()]
+    lines = [f"{name} is in the file, but no member" for name in ours.keys() - theirs.keys()]
+    lines += [f"{name} is a member, but not in the file" for name in theirs.keys() - ours.keys()]
     for name in ours.keys() & theirs.keys():
-        if name != own and _place_of(ours[name]) != _place_of(theirs[name]):
-            said.append(f"{name} is at {_place_of(theirs[name])}, the file says {_place_of(ours[name])}")
+        if name != own and _format_endpoint(ours[name]) != _format_endpoint(theirs[name]):
+            lines.append(f"{name} is at {_format_endpoint(theirs[name])}, the file says {_format_endpoint(ours[name])}")
         if ours[name].is_witness != theirs[name].is_witness:
-            said.append(f"{name} is {'a' if theirs[name].is_witness else 'no'} witness, the file says otherwise")
-    if not said:
+            lines.append(f"{name} is {'a' if theirs[name].is_witness else 'no'} witness, the file says otherwise")
+    if not lines:
         return ""
-    return f"the members in the file of {own} are not those of the group, which count: {'; '.join(sorted(said))}"
+    return f"the members in the file of {own} are not those of the group, which count: {'; '.join(sorted(lines))}"
 
 
-def _place_of(record: MemberRecord) -> str:
+def _format_endpoint(record: MemberRecord) -> str:
     return f"{record.address}:{record.port}" if ":" not in record.address else f"[{record.address}]:{record.port}"
 
 
@@ -158,16 +158,17 @@ def describe_others(node: Node, now: float) -> Iterator[str]:
                 f"{name} has {theirs}; {node.process.name} has {ours}"
             )
     elif node.roster.membership is Membership.MEMBER:
-        for met in node.roster.introductions.newest(now):
-            if met.process.name not in node.members:
-                yield _describe_applicant(met)
+        for received in node.roster.introductions.newest(now):
+            if received.process.name not in node.members:
+                yield _describe_applicant(received)
         yield from describe_other_disks(node, now)
 
 
-def _describe_applicant(met: ReceivedIntroduction) -> str:
+def _describe_applicant(received: ReceivedIntroduction) -> str:
     """Describe the request of a machine that is no member."""
-    name, introduction = met.process.name, met.introduction
-    address = next((record.address for record in introduction.members if record.name == name), met.source)
+    name = received.process.name
+    introduction = received.introduction
+    address = next((record.address for record in introduction.members if record.name == name), received.source)
     add = f"kubevip raft add {name} --address {address or 'ADDRESS'}"
     if introduction.has_state:
         return f"{name} was removed, but still runs: stop it, or add it again: {add}"

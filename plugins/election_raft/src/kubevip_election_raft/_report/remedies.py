@@ -26,7 +26,7 @@ def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = Fal
     """Name the remedy for a cluster without a quorum; "" if it has one, or this member has never been part of it."""
     roster = node.roster
     lost_disks = node.lost_disks
-    has_part = roster.membership in (Membership.MEMBER, Membership.GUEST, Membership.REPLACED)
+    has_part = roster.membership in (Membership.MEMBER, Membership.NON_VOTER, Membership.REPLACED)
     present = lost_disks.list_present(now)
     if node.state.leader is not None or not has_part or len(present) >= roster.quorum:
         return ""
@@ -43,7 +43,7 @@ def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = Fal
         absent = _join([name for name in roster.members if name not in present and name not in reinstalled])
         return f"the cluster has no quorum without {absent}. If {absent} cannot come back and will stay off: {remedy}"
     cause = f"the cluster has no quorum, because the disks of {_join(lost_disks.list_reinstalled())} are lost"
-    if lost_disks.has_certificates and not roster.most_voters:
+    if lost_disks.has_certificates and not roster.max_voters:
         return (
             f"{cause}. It forms again by itself when all members run and their files list them all. Otherwise {remedy}"
         )

@@ -1,4 +1,4 @@
-"""Describes the group for `kubevip status`, as one member knows it."""
+"""Describes the cluster for `kubevip status`, as one member sees it."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
+from kubevip_election_raft._machine.calibration import Calibration
 from kubevip_election_raft._machine.driver import describe_hung_disk, describe_probation
-from kubevip_election_raft._machine.pace import Pace
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._report.notices import (
@@ -24,7 +24,7 @@ from kubevip_election_raft._report.remedies import describe_lease_failures
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
 
-#: A member that was not heard for so long does not answer: three pings were missed.
+#: A member counts as unreachable after this much silence, which is three missed pings.
 SILENT_SECONDS = 3.0
 
 
@@ -33,7 +33,7 @@ def describe_members(
     transport: Transport,
     endpoints: Mapping[str, Endpoint],
     now: float,
-    pace: Pace | None = None,
+    calibration: Calibration | None = None,
     digest: str = "",
     *,
     finds_itself: bool = False,
@@ -49,7 +49,8 @@ def describe_members(
     `warnings` are those of this machine, of the connections, and of other members.
     `groups_without_spare` are held here, and no other member could take them over; absent in a group of one.
     """
-    state, own = node.state, node.process.name
+    state = node.state
+    own = node.process.name
     silent = silent_members(node, transport, now)
     rows: list[dict[str, object]] = []
     witnesses = {record.name for record in node.records if record.is_witness}
@@ -59,12 +60,16 @@ def describe_members(
             row |= {"state": state.role.value, "heard_ms": None, "rtt_ms": None, "version": __version__}
             row["config"] = digest
         else:
-            row["state"] = "leader" if name == state.leader else "unreachable" if name in silent else "follower"
+            if name == state.leader:
+                row["state"] = "leader"
+            else:
+                row["state"] = "unreachable" if name in silent else "follower"
             row |= _describe_link(transport, name, now)
         rows.append(row)
-    rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
-    own_warnings = [*(pace.warnings if pace is not None else ()), *warnings]
-    asked, usual = node.leases.holder.promise_seconds, node.leases.holding_timing.promise_seconds
+    rows += [_describe_non_voter(node, transport, name, endpoints, now) for name in node.non_voters]
+    own_warnings = [*(calibration.warnings if calibration is not None else ()), *warnings]
+    asked = node.leases.holder.promise_seconds
+    usual = node.leases.holding_timing.promise_seconds
     notes: list[str] = []  # no warning: the core reports a missing fence, and a command `after` is no fault
     if asked > usual and is_unfenced():  # else an upgrade asks for that
         notes.append(
@@ -86,7 +91,7 @@ def describe_members(
         "voters": len(node.members),
         "voters_heard": voters_heard,
         "members": rows,
-        "is_real_time": pace and pace.is_real_time,
+        "is_real_time": calibration and calibration.is_real_time,
         "notes": notes,
         "refused": transport.refused_count,
         "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else describe_others(node, now))],
@@ -94,7 +99,8 @@ def describe_members(
     absent = [row["name"] for row in rows if row["state"] == "unreachable"]
     if gossip is not None and (groups := gossip.find_groups_without_spare([*map(str, absent)])) is not None:
         described["groups_without_spare"] = groups
-    if advice := describe_wait(node, endpoints[own]):
+    advice = describe_wait(node, endpoints[own])
+    if advice:
         described["waiting"] = advice
         return described
     missing = len(node.members) // 2 + 1 - voters_heard
@@ -109,8 +115,8 @@ def describe_members(
 
 
 def _describe_move(node: Node, own: Endpoint) -> str:
-    """Say that this member listens elsewhere than its group knows, with the remedy; "" if it does not."""
-    known = next((it.address for it in (*node.records, *node.guests.values()) if it.name == node.process.name), "")
+    """Report that this member listens elsewhere than its group knows, with the remedy; "" if it does not."""
+    known = next((it.address for it in (*node.records, *node.non_voters.values()) if it.name == node.process.name), "")
     if known in ("", str(own.address)):
         return ""
     return (
@@ -119,10 +125,10 @@ def _describe_move(node: Node, own: Endpoint) -> str:
     )
 
 
-def _describe_guest(
+def _describe_non_voter(
     node: Node, transport: Transport, name: str, endpoints: Mapping[str, Endpoint], now: float
 ) -> dict[str, object]:
-    """Return the row of a member that does not vote; guests do not speak with one another."""
+    """Return the row of a member that does not vote; non-voters do not speak with one another."""
     row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": False, "state": "guest"}
     if name not in transport.links:
         return row | {"heard_ms": None, "rtt_ms": None, "version": __version__ if name == node.process.name else ""}
@@ -133,7 +139,8 @@ def _describe_guest(
 def _describe_link(transport: Transport, name: str, now: float) -> dict[str, object]:
     """Return the fields of a peer's row that its connection knows."""
     link = transport.links[name]
-    heard, rtt = now - transport.heard_at(name), link.round_trip_seconds()
+    heard = now - transport.heard_at(name)
+    rtt = link.round_trip_seconds()
     return {
         "heard_ms": None if math.isinf(heard) else round(heard * 1000),
         "rtt_ms": None if rtt is None else round(rtt * 1000, 2),
@@ -144,7 +151,7 @@ def _describe_link(transport: Transport, name: str, now: float) -> dict[str, obj
 
 
 def silent_members(node: Node, transport: Transport, now: float) -> list[str]:
-    """Return the members that do not answer."""
+    """Return the other voters that do not respond."""
     others = [name for name in node.members if name != node.process.name]
     return [name for name in others if now - transport.heard_at(name) > _silence_limit(node, name)]
 
@@ -155,7 +162,7 @@ def count_voters_heard(node: Node, silent: Sequence[str]) -> int:
 
 
 def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
-    """Say why this member knows of no holder, "" if nothing is in the way of one.
+    """Return why this member knows no holder, or "" if nothing prevents one.
 
     :param silent: the members that do not answer.
     """
@@ -167,11 +174,12 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
 
 
 def _silence_limit(node: Node, name: str) -> float:
-    """Return after how many seconds of silence a member counts as one that does not answer.
+    """Return after how many seconds of silence a member counts as unreachable.
 
-    Leader and followers speak with each heartbeat, and candidates with each round, so the limit for them is that of the
-    quorum itself. Two followers have only pings for each other.
+    A leader and its followers exchange messages with each heartbeat, and candidates with each round, so their limit is
+    based on the promise length. Two followers exchange only pings.
     """
-    own, leader = node.process.name, node.state.leader
+    own = node.process.name
+    leader = node.state.leader
     speaks = leader in (None, own, name) or node.state.role is Role.LEADER
     return min(node.timing.promise_seconds * (2 if leader is None else 1), SILENT_SECONDS) if speaks else SILENT_SECONDS

@@ -1,1 +1,1 @@
-"""TLS between members: channels and keys. No socket."""
+"""TLS between members: channels and certificates. Nothing here opens a socket."""

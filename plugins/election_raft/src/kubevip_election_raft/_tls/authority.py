@@ -1,7 +1,7 @@
-"""The authority of a group: makes it, and certificates in its name. Needs the library `cryptography`, and no clock.
+"""Creates the CA of a cluster, and issues certificates with it. Needs the library `cryptography`.
 
-Certificates are valid from 1970 to 9999, so that neither a board whose clock starts in 1970 nor an expiry date that
-nobody remembers puts every virtual IP out at once. A certificate ends only when its CA is no longer trusted.
+Certificates are valid from 1970 to 9999. Otherwise a board whose clock starts in 1970, or a forgotten expiry date,
+could take all virtual IPs down at once. A certificate becomes invalid only when its CA is no longer trusted.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ def issue(authority: Issued, name: str) -> Issued:
 
     :raises KeysError: when the authority's files were not made by `new_authority`.
     """
-    signer, ca = _private_key(authority), _certificate(authority.certificate)
+    signer = _private_key(authority)
+    ca = _certificate(authority.certificate)
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(_name(name), ca.subject, key.public_key())
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

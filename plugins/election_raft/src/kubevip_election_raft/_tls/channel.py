@@ -1,4 +1,4 @@
-"""Encrypts and decrypts a connection with TLS, or passes plain bytes. No socket, no clock.
+"""Encrypts and decrypts a connection with TLS, or passes plain bytes through. Uses no socket and no clock.
 
 Both kinds are used alike: `shake` with the received bytes until it returns true, and send the bytes of `outgoing`
 meanwhile; then `seal` the data to send, and `open` the received bytes. Every failure raises ChannelError, whose text
@@ -14,11 +14,15 @@ from typing import cast
 LARGEST_HANDSHAKE_BYTES = 64 * 1024
 
 _RECORD_BYTES = 16 * 1024  # RFC 8446 5.1, at most
-_TLS_HANDSHAKE, _TLS_ALERT = 0x16, 0x15  # RFC 8446 5.1, first byte of a record
+# RFC 8446 5.1, first byte of a record
+_TLS_HANDSHAKE = 0x16
+_TLS_ALERT = 0x15
 #: RFC 8446 6.2, fatal protocol_version: the answer to a peer that speaks another protocol. OpenSSL says nothing then.
 _NO_TLS = b"\x15\x03\x03\x00\x02\x02\x46"
 
-_NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
+# X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
+_NOT_YET_VALID = 9
+_EXPIRED = 10
 
 
 class ChannelError(Exception):
@@ -42,7 +46,7 @@ class PlainChannel:
         self._has_heard = False
 
     def shake(self, data: bytes) -> bool:
-        """Return true: there is nothing to agree on."""
+        """Return True, because plain TCP has no handshake."""
         return True
 
     def outgoing(self) -> bytes:
@@ -73,7 +77,8 @@ class TlsChannel:
 
         :param context: of that side, from `Keys`: it wants a certificate of the other one.
         """
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self._taken_bytes = 0
         self._alert = b""
@@ -86,9 +91,10 @@ class TlsChannel:
         return str(certificate["notAfter"]) if certificate else ""
 
     def shake(self, data: bytes) -> bool:
-        """Feed the received bytes (at first none) to the handshake; return whether the other side has proven its names.
+        """Feed received bytes (initially none) to the handshake. Return whether the other side has proven its names.
 
-        A client's channel stands before its server has judged it: a refusal arrives with the first `open`.
+        A client finishes before the server has verified the client's certificate, so a refusal arrives with the first
+        `open`.
 
         :raises ChannelError: when the other side cannot be trusted, or does not trust this one.
         """
@@ -128,8 +134,9 @@ class TlsChannel:
         opened = b""
         try:
             while self._incoming.pending or self._tls.pending():  # or else it would raise, at each heartbeat
-                if not (more := self._tls.read(_RECORD_BYTES)):
-                    raise ChannelError("it ended the connection")  # an end reads as no bytes, for ever
+                more = self._tls.read(_RECORD_BYTES)
+                if not more:
+                    raise ChannelError("it ended the connection")  # an end reads as no bytes, forever
                 opened += more
         except ssl.SSLWantReadError:
             pass
@@ -142,7 +149,7 @@ Channel = PlainChannel | TlsChannel
 
 
 def _translate(error: ssl.SSLError) -> ChannelError:
-    """Describe a TLS error in a few words. Texts of OpenSSL bear no secrets, but mean nothing to most people."""
+    """Describe a TLS error in a few words. OpenSSL's messages contain no secrets, but few people understand them."""
     code = error.verify_code if isinstance(error, ssl.SSLCertVerificationError) else None
     if code == _EXPIRED:
         return ExpiredError("its certificate has expired")

@@ -1,12 +1,11 @@
-"""Makes this member's keys from one private key that all machines of a group have, so that nobody copies any.
+"""Derives this member's certificate from a private key that all machines share, so that no files need copying.
 
-A program: KEY NAME FOLDER writes the keys of the member NAME into FOLDER. It is a process of its own because the
-library cryptography takes some 15 MB, which a process never gives back.
+Run as a program with the arguments KEY NAME DIRECTORY, it writes the files of the member NAME into DIRECTORY. It runs
+in a separate process because the library `cryptography` uses about 15 MB that a process never frees.
 
-The shared key, for instance that of a Kubernetes cluster's CA, signs nothing here. A CA of the group's own is derived
-from it (HKDF, RFC 5869), and members trust that one alone. So any machine with the shared key can be a member.
-Certificates that the cluster's CA signed, for kubelets and users, mean nothing to members, and theirs mean nothing to
-the cluster.
+The shared key, for example that of the Kubernetes CA, signs nothing here. A separate CA is derived from it (HKDF, RFC
+5869), and members trust only that CA. So any machine with the shared key can be a member. Members do not accept the
+certificates of kubelets and users, and Kubernetes does not accept the certificates of members.
 """
 
 from __future__ import annotations
@@ -25,8 +24,7 @@ from kubevip import save_file
 from kubevip_election_raft._tls.authority import Issued, authority_with, issue
 from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, FILES, KEY_FILE, MADE_BY, PREVIOUS, KeysError
 
-#: An input of the derivation. Members that differ in it, or in `_secret_of`, do not believe each other: never change
-#: it.
+#: An input of the derivation. Never change it or `_secret_of`: members that differ in either do not trust each other.
 PURPOSE = b"kubevip raft authority 1"
 
 #: The order of the group of P-256 (SEC 2, 2.4.2): private keys are 1 to this, less one.
@@ -49,8 +47,8 @@ def derive_authority(shared: bytes) -> tuple[str, Issued]:
     return name, authority_with(key, name)
 
 
-def write_keys(shared: Path, name: str, folder: Path) -> None:
-    """Write the keys of the member `name` into `folder`, and at last the record of the key that made them.
+def write_keys(shared: Path, name: str, directory: Path) -> None:
+    """Write the certificate files of the member `name` into `directory`, and then a record of the shared key.
 
     Keys that another shared key made there are kept as the previous ones: the group may still speak with those.
 
@@ -60,28 +58,28 @@ def write_keys(shared: Path, name: str, folder: Path) -> None:
     secret = shared.read_bytes()
     authority_name, authority = derive_authority(secret)
     issued = issue(authority, name)
-    folder.mkdir(mode=0o700, exist_ok=True)
-    _keep_previous(folder, authority_name)
-    save_file(folder / CA_FILE, authority.certificate)
-    save_file(folder / KEY_FILE, issued.key)
-    save_file(folder / CERTIFICATE_FILE, issued.certificate)
+    directory.mkdir(mode=0o700, exist_ok=True)
+    _keep_previous(directory, authority_name)
+    save_file(directory / CA_FILE, authority.certificate)
+    save_file(directory / KEY_FILE, issued.key)
+    save_file(directory / CERTIFICATE_FILE, issued.certificate)
     made_by = {"shared": sha256(secret).hexdigest(), "name": name, "authority": authority_name}
-    save_file(folder / MADE_BY, json.dumps(made_by).encode())
+    save_file(directory / MADE_BY, json.dumps(made_by).encode())
 
 
-def _keep_previous(folder: Path, authority_name: str) -> None:
+def _keep_previous(directory: Path, authority_name: str) -> None:
     """Copy the keys of another authority into PREVIOUS, unless that has older ones, which are still in use."""
     try:
-        is_other = json.loads((folder / MADE_BY).read_text())["authority"] != authority_name
-        files = {file: (folder / file).read_bytes() for file in (*FILES, MADE_BY)}
+        is_other = json.loads((directory / MADE_BY).read_text())["authority"] != authority_name
+        files = {file: (directory / file).read_bytes() for file in (*FILES, MADE_BY)}
     except (FileNotFoundError, ValueError, KeyError, TypeError):
         return
-    if is_other and not (folder / PREVIOUS).exists():
-        fresh = folder / f".{PREVIOUS}.new"
+    if is_other and not (directory / PREVIOUS).exists():
+        fresh = directory / f".{PREVIOUS}.new"
         fresh.mkdir(mode=0o700, exist_ok=True)
         for file, data in files.items():
             save_file(fresh / file, data)
-        fresh.rename(folder / PREVIOUS)
+        fresh.rename(directory / PREVIOUS)
 
 
 def _secret_of(pem: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The keys in use. They are read again when their files change; unusable new keys are not taken over."""
+"""The certificates in use. They are reloaded when their files change, unless the new files are unusable."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from pathlib import Path
 from typing import Self
 
 from kubevip_election_raft._tls.channel import Channel, PlainChannel, TlsChannel
-from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys, stamp_of
+from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys, stat_signature
 
 logger = logging.getLogger("kubevip.raft.keys")
 
 
 class Keyring:
-    """Makes the channels of a member: TLS with the newest good keys of its folder, or plain ones without a folder.
+    """Creates the channels of a member: TLS with the newest valid certificates, or plain TCP without any.
 
-    `problem` says why the newest files are not in use; empty when they are.
+    `problem` says why the newest files are not in use, and is empty if they are.
     """
 
     def __init__(self, name: str, keys: Keys | None) -> None:
@@ -23,17 +23,18 @@ class Keyring:
 
         :param keys: of the member called `name`; None for plain channels.
         """
-        self._name, self._keys = name, keys
-        self._in_use = self._seen = () if keys is None else stamp_of(keys.folder)
+        self._name = name
+        self._keys = keys
+        self._in_use = self._seen = () if keys is None else stat_signature(keys.directory)
         self.problem = ""
 
     @classmethod
-    def load(cls, folder: Path, name: str) -> Self:
-        """Return the keyring of a folder. May block.
+    def load(cls, directory: Path, name: str) -> Self:
+        """Return the keyring of a directory. May block.
 
         :raises KeysError: when the keys in it cannot be used.
         """
-        keyring = cls(name, load_keys(folder, name))
+        keyring = cls(name, load_keys(directory, name))
         for warning in keyring.warnings:
             logger.warning("%s", warning)
         return keyring
@@ -56,22 +57,23 @@ class Keyring:
         return TlsChannel(self._keys.server if is_server else self._keys.client, is_server=is_server)
 
     def refresh(self) -> bool:
-        """Load new keys from the folder; return whether there were usable ones. May block.
+        """Reload changed certificates, and return whether new ones are in use. May block.
 
-        Files that changed since the last call are left alone until the next: the copying may be unfinished.
+        Files that changed since the last call are loaded only at the next call, because they may still be being copied.
         """
         if self._keys is None:
             return False
-        seen, self._seen = self._seen, stamp_of(self._keys.folder)
+        seen = self._seen
+        self._seen = stat_signature(self._keys.directory)
         if self._seen == self._in_use or self._seen != seen:
             return False
-        self._in_use = self._seen  # judged once, also if they are unusable
+        self._in_use = self._seen  # evaluated once, also if they are unusable
         try:
-            self._keys = load_keys(self._keys.folder, self._name)
+            self._keys = load_keys(self._keys.directory, self._name)
         except KeysError as error:
             self.problem = f"new keys are not used: {error}"
             logger.error("%s", self.problem)
             return False
         self.problem = ""
-        logger.info("uses new keys from=%s", self._keys.folder)
+        logger.info("uses new keys from=%s", self._keys.directory)
         return True

@@ -1,10 +1,10 @@
-"""The keys of a member, as three files in one folder: their requirements, and their use by TLS.
+"""Loads and validates the certificates of a member, which are three PEM files in one directory.
 
-`ca.crt` (one CA or more: whom to trust), `tls.crt` (this member's certificate, and CAs in between if there are any) and
-`tls.key`: PEM, called as in a TLS Secret of Kubernetes. A member is known by a DNS name in its certificate that is
-its node name. No CA but these is trusted.
+The files are named as in a Kubernetes TLS Secret. `ca.crt` has one or more CAs, and no other CA is trusted. `tls.crt`
+has this member's certificate, and any intermediate CAs. `tls.key` has the private key. The certificate must contain the
+member's node name as a DNS name.
 
-They are judged before they are used: a pair of channels made of them has to understand each other.
+Before the files are used, they must pass a handshake between a client and a server that both use them.
 """
 
 from __future__ import annotations
@@ -23,16 +23,18 @@ from attrs import field, frozen
 from kubevip.errors import ElectionError
 from kubevip_election_raft._tls.channel import ChannelError, ExpiredError, TlsChannel, WrongCaError
 
-CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
+CA_FILE = "ca.crt"
+CERTIFICATE_FILE = "tls.crt"
+KEY_FILE = "tls.key"
 FILES = (CA_FILE, CERTIFICATE_FILE, KEY_FILE)
 
 #: The key that signs certificates. Its owner can vote as any member, so it does not belong here.
 CA_KEY_FILE = "ca.key"
 
-#: Beside keys that a member made itself: by which shared key, and the name of their authority.
+#: A file next to derived certificates. It records the shared key that they come from, and the name of their CA.
 MADE_BY = "made-by.json"
 
-#: Beside them, while the group changes to a new shared key: a folder with the keys that the old one made.
+#: During a change of the shared key, a subdirectory with the certificates of the old key.
 PREVIOUS = "previous"
 
 #: Hundreds of certificates.
@@ -52,17 +54,18 @@ class NoKeysError(KeysError):
 
 
 class HiddenKeysError(KeysError):
-    """There may be keys, which are for other users of this machine."""
+    """This user may not read the certificates, if there are any."""
 
 
 @frozen(kw_only=True, eq=False)
 class Keys:
-    """Keys that were judged good. `names` are those of the certificate, `valid_until` is None for for ever.
+    """Validated certificates, with the TLS contexts made from them.
 
-    `certificate` and `trusted` are the contents of tls.crt and ca.crt.
+    `names` are the DNS names in the certificate. `valid_until` is None if it never expires. `certificate` and `trusted`
+    are the contents of tls.crt and ca.crt.
     """
 
-    folder: Path
+    directory: Path
     names: tuple[str, ...]
     valid_until: datetime | None
     certificate: str
@@ -73,11 +76,11 @@ class Keys:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Problems that need a remedy, though the keys work for now."""
-        path = self.folder / CA_KEY_FILE
+        path = self.directory / CA_KEY_FILE
         return (f"{path}: anybody who reads it can vote as any member; keep it on no member",) if path.exists() else ()
 
 
-def load_keys(folder: Path, name: str | None, *, also_trusted: str = "") -> Keys:
+def load_keys(directory: Path, name: str | None, *, also_trusted: str = "") -> Keys:
     """Return the keys of the member called `name`, or of any member if `name` is None. Reads files, so it may block.
 
     :param also_trusted: further CAs, PEM.
@@ -85,36 +88,38 @@ def load_keys(folder: Path, name: str | None, *, also_trusted: str = "") -> Keys
     :raises KeysError: when they cannot be used, or others than root and this user can read or replace them.
     """
     try:
-        missing = [file for file in FILES if not (folder / file).exists()]
+        missing = [file for file in FILES if not (directory / file).exists()]
     except PermissionError:
-        raise HiddenKeysError(f"{folder}: this user may not see the keys") from None
+        raise HiddenKeysError(f"{directory}: this user may not see the keys") from None
     if len(missing) == len(FILES):
-        raise NoKeysError(f"{folder}: there are no keys ({', '.join(FILES)})")
+        raise NoKeysError(f"{directory}: there are no keys ({', '.join(FILES)})")
     if missing:
         raise KeysError(
-            f"{folder / missing[0]}: the file is missing; copy the whole folder that was made for this member"
+            f"{directory / missing[0]}: the file is missing; copy the whole directory that was made for this member"
         )
     try:
         for file in FILES:
-            _judge_file(folder / file)
-        server, client = _context(folder, is_server=True), _context(folder, is_server=False)
-        certificate, trusted = (folder / CERTIFICATE_FILE).read_text(), (folder / CA_FILE).read_text()
+            _validate_file(directory / file)
+        server = _context(directory, is_server=True)
+        client = _context(directory, is_server=False)
+        certificate = (directory / CERTIFICATE_FILE).read_text()
+        trusted = (directory / CA_FILE).read_text()
     except PermissionError as error:
-        raise HiddenKeysError(f"{error.filename or folder}: this user may not read it") from None
+        raise HiddenKeysError(f"{error.filename or directory}: this user may not read it") from None
     except OSError as error:
-        raise KeysError(f"{error.filename or folder}: {error.strerror}") from None
-    own = _introduce(folder, server, client)
+        raise KeysError(f"{error.filename or directory}: {error.strerror}") from None
+    own = _introduce(directory, server, client)
     if also_trusted:
         server.load_verify_locations(cadata=also_trusted)
         client.load_verify_locations(cadata=also_trusted)
     if name is not None and name not in (own.peer_names or ()):
         names = ", ".join(own.peer_names or ()) or "nobody"
         raise KeysError(
-            f"{folder / CERTIFICATE_FILE}: it is the certificate of {names}, and this is {name}; copy the keys that "
+            f"{directory / CERTIFICATE_FILE}: it is the certificate of {names}, and this is {name}; copy the keys that "
             f"were made for {name}"
         )
     return Keys(
-        folder=folder,
+        directory=directory,
         names=own.peer_names or (),
         valid_until=_moment(own.valid_until),
         certificate=certificate,
@@ -135,12 +140,12 @@ def fingerprints(pem: str) -> list[str]:
         raise KeysError("a certificate is damaged") from None
 
 
-def stamp_of(folder: Path) -> tuple[object, ...]:
+def stat_signature(directory: Path) -> tuple[object, ...]:
     """Return a value that changes when the key files do; cheap, and never raises."""
     stamps: list[object] = []
     for file in FILES:
         try:
-            found = (folder / file).stat()
+            found = (directory / file).stat()
         except OSError as error:
             stamps.append(error.errno)
         else:
@@ -148,7 +153,7 @@ def stamp_of(folder: Path) -> tuple[object, ...]:
     return tuple(stamps)
 
 
-def _judge_file(path: Path) -> None:
+def _validate_file(path: Path) -> None:
     found = path.stat()
     if not stat.S_ISREG(found.st_mode) or found.st_size > LARGEST_FILE_BYTES:
         raise KeysError(f"{path}: this is no file, or too large for a key")
@@ -161,7 +166,7 @@ def _judge_file(path: Path) -> None:
         raise KeysError(f"{path}: others can replace it (mode {mode:04o}): chmod 644 {path}")
 
 
-def _context(folder: Path, *, is_server: bool) -> ssl.SSLContext:
+def _context(directory: Path, *, is_server: bool) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # names are those of nodes, and are compared where it is known who is meant
@@ -169,18 +174,18 @@ def _context(folder: Path, *, is_server: bool) -> ssl.SSLContext:
     if is_server:
         context.num_tickets = 0  # connections last; there is nothing to resume
     try:
-        context.load_verify_locations(cadata=(folder / CA_FILE).read_text("ascii"))
+        context.load_verify_locations(cadata=(directory / CA_FILE).read_text("ascii"))
     except (ssl.SSLError, ValueError):  # ValueError: not ASCII, or empty
-        raise KeysError(f"{folder / CA_FILE}: there is no certificate of a CA in it that can be read") from None
+        raise KeysError(f"{directory / CA_FILE}: there is no certificate of a CA in it that can be read") from None
     try:
-        context.load_cert_chain(folder / CERTIFICATE_FILE, folder / KEY_FILE, password=_refuse_to_ask)
+        context.load_cert_chain(directory / CERTIFICATE_FILE, directory / KEY_FILE, password=_refuse_to_ask)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             raise KeysError(
-                f"{folder}: {KEY_FILE} does not belong to {CERTIFICATE_FILE}; copy the whole folder again "
+                f"{directory}: {KEY_FILE} does not belong to {CERTIFICATE_FILE}; copy the whole directory again "
                 "that was made for this member"
             ) from None
-        raise KeysError(f"{folder}: {CERTIFICATE_FILE} or {KEY_FILE} cannot be read as PEM") from None
+        raise KeysError(f"{directory}: {CERTIFICATE_FILE} or {KEY_FILE} cannot be read as PEM") from None
     return context
 
 
@@ -188,25 +193,27 @@ def _refuse_to_ask() -> NoReturn:
     raise KeysError("the key is encrypted, and nobody is there to type a password when a member starts: decrypt it")
 
 
-def _introduce(folder: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> TlsChannel:
+def _introduce(directory: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> TlsChannel:
     """Run a handshake between a member's own two sides; return the client's, which has seen its certificate."""
-    serving, asking = TlsChannel(server, is_server=True), TlsChannel(client, is_server=False)
+    serving = TlsChannel(server, is_server=True)
+    asking = TlsChannel(client, is_server=False)
     try:
-        has_met, data = False, b""
+        has_met = False
+        data = b""
         while not has_met:
             has_met = asking.shake(data)
             serving.shake(asking.outgoing())
             data = serving.outgoing()
     except ChannelError as error:
         raise KeysError(
-            f"{folder / CERTIFICATE_FILE}: no peer would accept it: {_OWN_PROBLEMS.get(type(error), error)}"
+            f"{directory / CERTIFICATE_FILE}: no peer would accept it: {_OWN_PROBLEMS.get(type(error), error)}"
         ) from None
     return asking
 
 
 _OWN_PROBLEMS: dict[type[ChannelError], str] = {
-    WrongCaError: f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole folder again that "
-    "was made for this member",
+    WrongCaError: f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole directory again "
+    "that was made for this member",
     ExpiredError: "it has expired; renew it, `kubevip raft keys renew` does for keys that it made",
 }
 

@@ -1,10 +1,10 @@
-"""Encodes a message as the changes since the last one of its kind, since version 2 of the protocol.
+"""Encodes a message as its differences from the previous message of the same kind (protocol version 2 and later).
 
-A connection delivers its frames in order, so both sides know the last message of each kind. A member repeats itself
-with each heartbeat: its holdings and requests may be thousands of groups, of which one changes now and then.
+A connection delivers frames in order, so both sides know the previous message of each kind. This saves much work,
+because each heartbeat may repeat thousands of groups that rarely change.
 
-Changes are an object of the fields that are different, each with its new value. Of a long list it is an object instead:
-`items` take the place of those from `start` up to `end`.
+The differences are a JSON object with the new value of each changed field. For a long list the value is a splice
+instead: `items` replace the elements from `start` up to `end`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kubevip_election_raft._serialization import (
     written_name,
 )
 
-#: A list of at most so many items is written whole.
+#: A list with at most this many items is written in full.
 FEW_ITEMS = 8
 
 
@@ -30,7 +30,8 @@ def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two
     """Return the changes from one message to the next, its round left out, as JSON; `packs` as in `to_json`."""
     changed: dict[str, str] = {}
     for name, write in writers(type(after)):  # type: ignore[arg-type]
-        old, new = getattr(before, name), getattr(after, name)
+        old = getattr(before, name)
+        new = getattr(after, name)
         if name == "round" or old is new or old == new:
             continue
         is_long = type(old) is type(new) is tuple and len(old) > FEW_ITEMS
@@ -39,12 +40,15 @@ def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two
 
 
 def _replaced(old: tuple[Any, ...], new: tuple[Any, ...], *, packs: bool) -> str:
-    """Return which items of a list are others now: all between the first and the last that differ."""
-    shorter, start, same_at_end = min(len(old), len(new)), 0, 0
+    """Return the splice that turns `old` into `new`: everything from the first to the last differing item."""
+    shorter = min(len(old), len(new))
+    start = 0
+    same_at_end = 0
     while start < shorter and (old[start] is new[start] or old[start] == new[start]):
         start += 1
     while same_at_end < shorter - start:
-        last, now_last = old[-1 - same_at_end], new[-1 - same_at_end]
+        last = old[-1 - same_at_end]
+        now_last = new[-1 - same_at_end]
         if last is not now_last and last != now_last:
             break
         same_at_end += 1
@@ -63,7 +67,9 @@ def read_changes(before: Any, data: Any) -> dict[str, Any]:
     parts = {name: part for name, part in parts.items() if type(part) is dict}
     new = parse_given(before.__class__, changed | {written_name(name): it.get("items") for name, it in parts.items()})
     for name, part in parts.items():
-        old, start, end = getattr(before, name), part.get("start"), part.get("end")
+        old = getattr(before, name)
+        start = part.get("start")
+        end = part.get("end")
         if type(start) is not int or type(end) is not int or not 0 <= start <= end <= len(old):
             raise ShapeError(f"{name}: expected a part of a list of {len(old)}")
         new[name] = old[:start] + new[name] + old[end:]

@@ -1,14 +1,19 @@
-"""Encodes messages as frames, and decodes untrusted bytes into messages or a refusal.
+"""Encodes messages as frames, and decodes untrusted bytes into messages.
 
-A frame is four bytes of length (big endian) and so many bytes of JSON: an object with `v` (protocol version), `c`
-(cluster), `s`, `i` and `b` (name, incarnation and disk id of the sender), `e` (its epoch; left out: 0), `k` (kind of
-the message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one). That is the form of
-the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`; left out when
-nothing changed) and `r`. Long lists are packed (see `_serialization`); `older_versions` writes for earlier releases. A
-length beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version
-may add some; any other wrong frame raises FrameError and nothing else.
+A frame is a four-byte length (big endian) followed by a JSON object. The first message of each kind on a connection has
+these keys:
 
-At rest a member says the same again and again but for the round, so neither side works out the rest more than once.
+- `v`: the protocol version; `c`: the cluster; `e`: the epoch, omitted if it is 0.
+- `s`, `i` and `b`: the sender's name, incarnation and disk id.
+- `k`: the kind of message; `m`: its fields; `r`: its round, if the kind has one. `r` always comes last.
+
+Each further message of that kind has only `k`, `d` (the changed fields, if any; see `changes`) and `r`. Long lists are
+packed (see `_serialization`), and `older_versions` writes the formats of earlier releases.
+
+A frame above the length limit is refused before it is buffered. Unknown fields are ignored, so that later versions can
+add fields. Any other invalid frame raises FrameError, and no other exception.
+
+An idle member repeats the same messages with only a new round, so both sides cache the rest.
 """
 
 from __future__ import annotations
@@ -27,18 +32,18 @@ from kubevip_election_raft._consensus.values.messages import Introduction, Messa
 from kubevip_election_raft._serialization import ShapeError, parse, parse_dict, parse_name, to_json, write_fields
 from kubevip_election_raft._wire.changes import changes_between, read_changes
 
-#: The versions that this code speaks, oldest first, so that members can be brought up to date one after the other. They
-#: greet each other in the oldest, say which is the newest that they speak, and go on in the newest that both do.
+#: The supported protocol versions, oldest first, which allow rolling upgrades. Members greet each other in the oldest
+#: version, announce their newest, and continue in the newest version that both support.
 VERSIONS = (1, 2, 3)
 
 #: The first version in which a frame may carry only the changed fields.
 FIRST_WITH_CHANGES = 2
 
-#: The largest frame of a member: room for the holders of as many groups as it may stand for, with long names.
+#: The largest frame from a member. It has room for the placements of the maximum number of groups, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
 
-#: A peer of version 1 repeats a few whole frames at rest; so many are cached for each connection.
-MOST_HEARD = 8
+#: An idle peer of version 1 repeats a few whole frames. This many parsed frames are cached for each connection.
+MAX_CACHED_FRAMES = 8
 
 _LONGEST_ROUND = 18  # digits of 2^53, with the bracket that ends the frame, and some to be refused by name
 
@@ -67,9 +72,9 @@ class Hello:
 
 @frozen(kw_only=True)
 class Welcome:
-    """Answers a Hello; `refusal` is empty when the connection stands.
+    """The response to a `Hello`. `refusal` is empty if the connection is accepted.
 
-    `takes_notes`: whether the sender knows connections for notes. The other fields are as in Hello.
+    `takes_notes` says whether the sender supports connections for notes. The other fields are as in `Hello`.
     """
 
     refusal: str = ""
@@ -106,26 +111,27 @@ class Frame(NamedTuple):
 
 
 class Envelope:
-    """Writes the frames of one sender. The part that all of them share is encoded once: it is the longer one."""
+    """Encodes the frames of one sender. The header that all frames share is encoded only once."""
 
-    version, _packs = 3, True
+    version = 3
+    _packs = True
 
     def __init__(self, *, cluster: str, sender: Process, epoch: int = 0) -> None:
         fields = {"v": self.version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.disk_id}
         if epoch:
             fields["e"] = epoch
         self._head = to_json(fields)[:-1]
-        self._said: dict[type, tuple[object, bytes]] = {}  # by kind, the fields sent last, and their bytes
+        self._cached: dict[type, tuple[object, bytes]] = {}  # by kind, the fields sent last, and their bytes
         self._changed: dict[type, tuple[Payload, Payload, bytes]] = {}  # by kind: the last two messages, their changes
 
     def enclose(self, message: Payload) -> bytes:
         """Return the bytes of a frame with `message`."""
         kind = type(message)
         fields = _FIELDS_OF[kind](message)
-        said = self._said.get(kind)
-        if said is None or said[0] != fields:
-            said = self._said[kind] = fields, self._write(message)
-        return _close(said[1], message)
+        cached = self._cached.get(kind)
+        if cached is None or cached[0] != fields:
+            cached = self._cached[kind] = fields, self._write(message)
+        return _close(cached[1], message)
 
     def enclose_changes(self, before: Payload, message: Payload) -> bytes:
         """Return the bytes of a frame with `message`, for a peer whose last message of that kind was `before`."""
@@ -139,7 +145,7 @@ class Envelope:
         return _close(changed[2], message)
 
     def _write(self, message: Payload) -> bytes:
-        """Return the frame up to where the round stands."""
+        """Return the start of the frame, up to but excluding the round."""
         fields = write_fields(message, without="round", packs=self._packs)
         return f'{self._head},"k":"{type(message).__name__}","m":{fields}'.encode()
 
@@ -152,15 +158,17 @@ def _close(text: bytes, message: Payload) -> bytes:
 
 
 class Decoder:
-    """Cuts a stream of bytes into frames. After a FrameError it is of no use any more.
+    """Splits a stream of bytes into frames. It cannot be used again after a FrameError.
 
-    `limit` is the longest frame that is taken, in bytes; it may be raised once the sender is known. `versions` are
-    those of the protocol that are understood.
+    `limit` is the maximum frame length in bytes; it may be raised once the sender is known. `versions` are the accepted
+    protocol versions.
     """
 
     def __init__(self, limit: int = LARGEST_FRAME_BYTES, *, versions: tuple[int, ...] = VERSIONS) -> None:
-        self.limit, self._versions, self._rest = limit, versions, b""
-        self._read = lru_cache(MOST_HEARD)(partial(_read, versions=versions))  # version 1 repeats whole frames
+        self.limit = limit
+        self._versions = versions
+        self._rest = b""
+        self._read = lru_cache(MAX_CACHED_FRAMES)(partial(_read, versions=versions))  # version 1 repeats whole frames
         self._last: dict[type[Any], Frame] = {}  # by kind of message
 
     def feed(self, data: bytes) -> list[Frame]:
@@ -185,17 +193,18 @@ class Decoder:
 
     def _decode(self, body: bytes) -> Frame:
         text, round_ = _without_round(body)
-        kind, changes = _KIND_REPEATED.get(text), dict[str, Any]()
+        kind = _KIND_REPEATED.get(text)
+        changes = dict[str, Any]()
         try:
             if kind is None and not text.startswith(_CHANGED):
                 frame = self._read(text)
             else:
-                said: dict[str, Any] = _parse_json(text) if kind is None else {}
-                kind = kind or _kind_of(said.get("k"))
+                fields: dict[str, Any] = _parse_json(text) if kind is None else {}
+                kind = kind or _kind_of(fields.get("k"))
                 if kind not in self._last or self._versions[-1] < FIRST_WITH_CHANGES:
                     raise FrameError(f"changes of a {kind.__name__} that was never sent")
                 frame = self._last[kind]
-                changes = read_changes(frame.message, said["d"]) if "d" in said else {}
+                changes = read_changes(frame.message, fields["d"]) if "d" in fields else {}
         except ShapeError as error:
             raise FrameError(*error.args) from None
         frame = self._last[type(frame.message)] = _complete(frame, changes, round_)
@@ -219,10 +228,10 @@ def _complete(frame: Frame, changes: dict[str, Any], round_: int | None) -> Fram
 
 
 def _without_round(body: bytes) -> tuple[bytes, int | None]:
-    """Take the round off the end of a frame; return the JSON text of the rest, and the round if there is one.
+    """Split the round off the end of a frame. Return the remaining JSON, and the round or None.
 
-    Within a string of JSON no quotation mark stands without a backslash, and behind a number of an inner object more
-    than one bracket: so it is the round that is found, or none.
+    The search cannot match anything else: a quotation mark inside a JSON string is escaped, and a number in a nested
+    object is followed by more than one closing brace.
     """
     text, mark, end = body.rpartition(b',"r":')
     if mark and end[-1:] == b"}" and len(end) <= _LONGEST_ROUND and end[:-1].isdigit():
@@ -240,7 +249,8 @@ def _read(text: bytes, versions: tuple[int, ...]) -> Frame:
     if envelope.get("v") not in versions or isinstance(envelope.get("v"), bool):
         understood = " and ".join(map(str, versions))
         raise ShapeError(f"protocol version {str(envelope.get('v'))[:20]}; this member understands {understood}")
-    kind, epoch = _kind_of(envelope.get("k")), envelope.get("e", 0)
+    kind = _kind_of(envelope.get("k"))
+    epoch = envelope.get("e", 0)
     if type(epoch) is not int or not 0 <= epoch <= HIGHEST_COUNT:
         raise ShapeError("expected an epoch")
     sender = parse(

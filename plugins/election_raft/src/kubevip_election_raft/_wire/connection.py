@@ -1,4 +1,4 @@
-"""A connection: a non-blocking TCP socket with its channel. Bytes of frames in, bytes of frames out."""
+"""A connection between members: a non-blocking TCP socket together with its TLS or plain channel."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ class Connection:
 
     def __init__(self, socket: socket.socket, channel: Channel) -> None:
         """Take over a non-blocking socket, connected or connecting."""
-        self.socket, self._channel = socket, channel
-        self._unsent = b""  # sealed: it has to go out whole
+        self.socket = socket
+        self._channel = channel
+        self._unsent = b""  # already encrypted, so it must be sent completely
         self._may_hold = True  # data may have come right behind the handshake
 
     @property
@@ -29,10 +30,10 @@ class Connection:
 
     @property
     def is_clear(self) -> bool:
-        """Whether all written bytes are with the kernel."""
+        """Whether the kernel has accepted all written bytes."""
         return not self._unsent
 
-    async def shake_hands(self) -> None:
+    async def handshake(self) -> None:
         """Run the handshake, in which both sides prove their names. The caller limits the time.
 
         :raises ChannelError: when the other side cannot be trusted; it gets an alert.
@@ -98,13 +99,14 @@ class Connection:
         """
         if self._may_hold:
             self._may_hold = False
-            if opened := self._channel.open(b""):
+            opened = self._channel.open(b"")
+            if opened:
                 return opened
         while True:
             await wait_readable(self.socket)
-            said = self.receive()
-            if said is not None:
-                return said
+            data = self.receive()
+            if data is not None:
+                return data
 
     def receive(self) -> bytes | None:
         """Return the next bytes from the other side, if they are there.
@@ -118,7 +120,9 @@ class Connection:
             data = self.socket.recv(_CHUNK_BYTES)
         except BlockingIOError:
             return None
-        return self._channel.open(data) or None if data else b""
+        if not data:
+            return b""
+        return self._channel.open(data) or None
 
     def hang_up(self) -> None:
         """End the connection; its reader then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
@@ -134,6 +138,7 @@ async def read_first_frames(connection: Connection, decoder: Decoder) -> list[Fr
     :raises FrameError: when the bytes are no frames.
     """
     while data := await connection.read():
-        if frames := decoder.feed(data):
+        frames = decoder.feed(data)
+        if frames:
             return frames
     return []

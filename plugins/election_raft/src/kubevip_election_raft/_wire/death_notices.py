@@ -1,11 +1,11 @@
-"""Receives the notice that a peer's process is dead, from its parent process, on a connection without a handshake.
+"""Receives and verifies a goodbye: the notice from a peer's keeper that the peer's process is dead.
 
-Each process of a member draws a secret, and sends its SHA-256, the secret hash, to its authenticated peers. Only its
-parent process has the secret itself, and sends it when all addresses of the process are withdrawn. So the secret
-authenticates the notice without a handshake, which would take longer than all the rest. An eavesdropper can only repeat
-the notice for the same process, and it is still true then.
+Each process generates a secret, and sends its SHA-256 hash to its authenticated peers. It gives the secret itself only
+to its keeper (the parent process), which sends it once all addresses of the dead process are withdrawn. So the secret
+authenticates the goodbye without a TLS handshake, which would take longer than the rest of the failover. An
+eavesdropper can only replay the goodbye for the same process, and it is still true then.
 
-The message has a fixed length, so nothing of it is interpreted before it is believed.
+A goodbye has a fixed length, so nothing in it is parsed before it is verified.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from anyio import wait_readable
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
 
-#: How long a goodbye is. No record of TLS begins like it, nor a frame, whose length has a zero there.
+#: The length of a goodbye. Its first byte distinguishes it from a TLS record, and from a frame, which starts with 0.
 GOODBYE_BYTES = len(MAGIC) + SECRET_BYTES
 
 
@@ -39,11 +39,11 @@ class SecretHashes:
         if secret_hash and (known is None or not process.is_earlier_run_of(known[0])):
             self._hashes[process.name] = process, secret_hash
 
-    def dead(self, said: bytes) -> Process | None:
-        """Return the process of which a goodbye says that it is dead; None when its secret fits no known hash."""
-        if len(said) != GOODBYE_BYTES or not said.startswith(MAGIC):
+    def dead(self, data: bytes) -> Process | None:
+        """Return the process that a goodbye declares dead, or None if its secret matches no known hash."""
+        if len(data) != GOODBYE_BYTES or not data.startswith(MAGIC):
             return None
-        secret_hash = hash_secret(said[len(MAGIC) :])
+        secret_hash = hash_secret(data[len(MAGIC) :])
         return next((process for process, known in self._hashes.values() if known == secret_hash), None)
 
 
@@ -55,10 +55,11 @@ async def read_goodbye(accepted: socket.socket) -> bytes | None:
     await wait_readable(accepted)
     if accepted.recv(1, socket.MSG_PEEK) != MAGIC[:1]:
         return None
-    said = b""
-    while len(said) < GOODBYE_BYTES:
+    received = b""
+    while len(received) < GOODBYE_BYTES:
         await wait_readable(accepted)
-        if not (data := accepted.recv(GOODBYE_BYTES - len(said))):
+        data = accepted.recv(GOODBYE_BYTES - len(received))
+        if not data:
             break
-        said += data
-    return said
+        received += data
+    return received

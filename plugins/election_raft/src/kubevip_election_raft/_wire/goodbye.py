@@ -1,8 +1,8 @@
-"""The last will of a member: its parent process sends the peers the secret that proves its death.
+"""The cleanup action that sends a goodbye: the keeper tells the peers of a dead member that its addresses are down.
 
-Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is said only when the
-addresses of the member were taken down, so a peer that hears it need not wait for the promise to run out. Peers know it
-by its secret hash, see `death_notices`: there is no handshake, which would take longer than all the rest.
+The keeper runs this only after it has taken the addresses down, so a peer need not wait for its promises to expire. The
+goodbye contains a secret that the peers verify (see `death_notices`). It uses no TLS handshake, which would take longer
+than the rest of the failover. This module imports only the standard library, because the keeper may have nothing else.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ FUNCTION = "kubevip_election_raft._wire.goodbye:say"
 ORDER = 110  # after the cleanups, which are below 100
 
 #: A goodbye consists of this and the secret.
-MAGIC, SECRET_BYTES = b"\xffbye", 32
+MAGIC = b"\xffbye"
+SECRET_BYTES = 32
 #: A peer's answer when it has accepted the goodbye.
 HEARD = b"+"
 
-#: All peers get the goodbye side by side, which may take so long. A peer that misses it waits for the promise to run
-#: out.
+#: The time limit for sending the goodbye to all peers in parallel. A peer that misses it lets its promise expire.
 SECONDS = 0.1
 
 
 def make(own: str, secret: bytes, peers: Sequence[tuple[str, str, int]]) -> bytes:
-    """Write a will.
+    """Return the payload for `say`.
 
-    :param own: the address to speak from.
-    :param peers: name, address and port of each peer.
+    :param own: the source address of the connections.
+    :param peers: the name, address and port of each peer.
     """
     return json.dumps({"own": own, "secret": secret.hex(), "peers": [list(peer) for peer in peers]}).encode()
 
@@ -47,8 +47,8 @@ def say(payload: bytes) -> Iterator[None]:
     :raises OSError: when no peer has confirmed it; the message has the reasons.
     """
     will = json.loads(payload)
-    said = MAGIC + bytes.fromhex(will["secret"])
-    calls = [_Call(name, address, port, will["own"], said) for name, address, port in will["peers"]]
+    message = MAGIC + bytes.fromhex(will["secret"])
+    calls = [_Call(name, address, port, will["own"], message) for name, address, port in will["peers"]]
     try:
         for call in calls:
             call.begin()
@@ -78,10 +78,16 @@ def _drive_calls(calls: Sequence[_Call]) -> None:
 class _Call:
     """One connection to one peer. `problem` says why it failed; `wanted` is the event to wait for."""
 
-    def __init__(self, name: str, address: str, port: int, own: str, said: bytes) -> None:
-        self.name, self.problem, self.is_heard, self.wanted = name, "", False, select.POLLOUT
-        self._place, self._own, self._said = (address, port), own, said
-        self._unsaid, self._tries = said, 0
+    def __init__(self, name: str, address: str, port: int, own: str, message: bytes) -> None:
+        self.name = name
+        self.problem = ""
+        self.is_heard = False
+        self.wanted = select.POLLOUT
+        self._endpoint = (address, port)
+        self._own = own
+        self._message = message
+        self._unsent = message
+        self._tries = 0
         self._socket: socket.socket | None = None
 
     def fileno(self) -> int:
@@ -96,13 +102,15 @@ class _Call:
     def begin(self) -> None:
         """Begin to connect."""
         self.close()
-        self._tries, self._unsaid, self.wanted = self._tries + 1, self._said, select.POLLOUT
-        family = socket.AF_INET6 if ":" in self._place[0] else socket.AF_INET
+        self._tries = self._tries + 1
+        self._unsent = self._message
+        self.wanted = select.POLLOUT
+        family = socket.AF_INET6 if ":" in self._endpoint[0] else socket.AF_INET
         self._socket = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._socket.bind((self._own, 0))
-            self._socket.connect(self._place)
+            self._socket.connect(self._endpoint)
         except BlockingIOError:
             pass
         except OSError as error:
@@ -124,11 +132,12 @@ class _Call:
 
     def _send_goodbye(self) -> bool:
         assert self._socket is not None  # it has begun
-        if failed := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        failed = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if failed:
             raise OSError(failed, "")
-        while self._unsaid:
+        while self._unsent:
             try:
-                self._unsaid = self._unsaid[self._socket.send(self._unsaid) :]
+                self._unsent = self._unsent[self._socket.send(self._unsent) :]
             except OSError as error:
                 if error.errno == errno.ENOTCONN:
                     raise BlockingIOError from None  # still connecting

@@ -1,67 +1,75 @@
-"""Greets on a new connection: checks who is there, and exchanges introductions."""
+"""The first exchange on a new connection: checks the identity of the other side, and exchanges introductions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+
+from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._wire.codec import Frame, Hello, Welcome
+from kubevip_election_raft._wire.handler import TransportHandler
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
 
-#: In the place of a name: the sender knows nobody, and asks any member there which group this is.
+#: The receiver's name in a `Hello` whose sender knows no member, and only asks which cluster this is.
 ANYBODY = ""
 
 
 def is_request(frame: Frame) -> bool:
-    """Return whether the first frame of a connection only asks which group this is."""
+    """Return whether the first frame of a connection only asks which cluster this is."""
     return isinstance(frame.message, Hello) and frame.message.to == ANYBODY
 
 
-class Greeting:
-    """Writes the greetings of one member, and judges those of others."""
+@frozen
+class _Rejection:
+    """The reason to refuse a connection. Only `text` is sent to the other side, in `Welcome.refusal`."""
 
-    def __init__(
-        self,
-        identity: Identity,
-        *,
-        introduce: Callable[[str], Introduction],
-        met: Callable[[Process, Introduction, str], None],
-        superseded: Callable[[str, int], None],
-        object_to: Callable[[Introduction | None], str],
-        has_other_disk: Callable[[Process], bool],
-    ) -> None:
-        """Store the callbacks; `Transport` describes their arguments."""
-        self._identity, self._introduce, self._met, self._superseded = identity, introduce, met, superseded
-        self._object_to = object_to
-        self._has_other_disk = has_other_disk
+    text: str
+
+
+class _NotAMember(_Rejection):
+    """The sender is refused only because it is not a member. It may be asking to join."""
+
+
+class Greeting:
+    """Creates the `Hello` and `Welcome` messages of one member, and validates those of other machines."""
+
+    def __init__(self, identity: Identity, handler: TransportHandler) -> None:
+        self._identity = identity
+        self._handler = handler
 
     # Outgoing
 
     def hello(self, to: str) -> Hello:
         """Return the first message to the peer `to`."""
         identity = self._identity
-        return Hello(to=to, newest=identity.versions[-1], software=identity.software, introduction=self._introduce(to))
+        return Hello(
+            to=to, newest=identity.versions[-1], software=identity.software, introduction=self._handler.introduce_to(to)
+        )
 
     def check_welcome(self, frame: Frame, link: Link) -> str:
         """Check the answer of a peer, whose name or address is certain; return the problem, or ""."""
-        answer, sender = frame.message, frame.sender
+        answer = frame.message
+        sender = frame.sender
         if frame.cluster != self._identity.cluster:
             return "wrong cluster"
         if not isinstance(answer, Welcome):
             return "no welcome"
         if not answer.refusal and sender.name != link.name:
             return f"{sender.name} is there"
-        if difference := self._compare_epochs(frame):
+        difference = self._compare_epochs(frame)
+        if difference:
             return difference
-        if not answer.refusal and (objection := self._object_to(answer.introduction)):
+        if not answer.refusal and (objection := self._handler.check_compatibility(answer.introduction)):
             return objection
         if answer.introduction is not None and sender.name == link.name:
-            self._met(sender, answer.introduction, "")
+            self._handler.on_introduction(sender, answer.introduction, "")
         refusal = answer.refusal or self._compare_disks(sender)
-        link.software, link.is_refused = answer.software, bool(refusal)
+        link.software = answer.software
+        link.is_refused = bool(refusal)
         link.takes_notes = answer.takes_notes
         link.version = self._identity.common_version(answer.newest)
         return refusal
@@ -71,16 +79,18 @@ class Greeting:
     def answer_hello(
         self, frame: Frame, links: Mapping[str, Link], source: str, proven: tuple[str, ...] | None
     ) -> Welcome:
-        """Answer the sender of a first frame; the answer says why it is not heard, if it is not.
+        """Return the response to a first frame, with the reason if the sender is refused.
 
         :param links: the links to the peers, by name.
-        :param proven: the names that it has proven; without keys its address decides.
+        :param proven: the names in the sender's certificate. None without TLS; then its address must match.
         """
-        identity, refusal = self._identity, self._refusal(frame, links, source, proven)
+        identity = self._identity
+        rejection = self._check_hello(frame, links, source, proven)
+        refusal = "" if rejection is None else rejection.text
         if is_request(frame):
-            introduction = None if refusal else self._introduce(frame.sender.name)
+            introduction = None if refusal else self._handler.introduce_to(frame.sender.name)
         else:
-            introduction = self._meet(frame, refusal, "" if proven is not None else source)
+            introduction = self._exchange_introductions(frame, rejection, "" if proven is not None else source)
             refusal = refusal or self._compare_disks(frame.sender)
         return Welcome(
             refusal=refusal,
@@ -90,58 +100,63 @@ class Greeting:
             takes_notes=not refusal,
         )
 
-    def _refusal(self, frame: Frame, links: Mapping[str, Link], source: str, proven: tuple[str, ...] | None) -> str:
+    def _check_hello(
+        self, frame: Frame, links: Mapping[str, Link], source: str, proven: tuple[str, ...] | None
+    ) -> _Rejection | None:
+        """Return why the sender of a first frame is refused, or None if the sender is accepted."""
         name = frame.sender.name
         if proven is not None and name not in proven:
-            return f"its certificate is for {', '.join(proven) or 'nobody'}, not for {name}"
+            return _Rejection(f"its certificate is for {', '.join(proven) or 'nobody'}, not for {name}")
         if frame.cluster != self._identity.cluster:
-            return "wrong cluster"
+            return _Rejection("wrong cluster")
         if not isinstance(frame.message, Hello):
-            return "no greeting"
+            return _Rejection("no greeting")
         if frame.message.to == ANYBODY:
-            return "" if proven is not None else "only who proves its name is told of the group"
+            return None if proven is not None else _Rejection("only who proves its name is told of the group")
         if frame.message.to != self._identity.process.name:
-            return f"this is {self._identity.process.name}, not {frame.message.to}"
-        if (link := links.get(name)) is None:
-            return self._no_member(name)
+            return _Rejection(f"this is {self._identity.process.name}, not {frame.message.to}")
+        link = links.get(name)
+        if link is None:
+            members = ", ".join(record.name for record in self._handler.introduce_to(name).members)
+            return _NotAMember(f"{name} is not a member of the group (members: {members})")
         if proven is None and source not in link.addresses:
-            return f"{name} is at {link.endpoint.address} here, not at {source}"
-        return self._compare_epochs(frame) or self._object_to(frame.message.introduction)
+            return _Rejection(f"{name} is at {link.endpoint.address} here, not at {source}")
+        problem = self._compare_epochs(frame) or self._handler.check_compatibility(frame.message.introduction)
+        return _Rejection(problem) if problem else None
 
-    def _no_member(self, name: str) -> str:
-        members = ", ".join(record.name for record in self._introduce(name).members)
-        return f"{name} is not a member of the group (members: {members})"
+    def _exchange_introductions(self, frame: Frame, rejection: _Rejection | None, source: str) -> Introduction | None:
+        """Pass the sender's introduction to the handler, and return the introduction to reply with.
 
-    def _meet(self, frame: Frame, refusal: str, source: str) -> Introduction | None:
-        """Pass on the introduction of a peer, or of a machine that is refused only because it is no member.
+        This applies to a peer, and to a machine that is refused only because it is not a member. Otherwise return None.
 
-        Returns the answer to it.
-
-        :param source: the address that it came from, if nothing else is known of a stranger.
+        :param source: the sender's address, or "" if the sender has a certificate.
         """
-        hello, is_stranger = frame.message, refusal == self._no_member(frame.sender.name)
-        if not isinstance(hello, Hello) or hello.introduction is None or (refusal and not is_stranger):
+        hello = frame.message
+        is_stranger = isinstance(rejection, _NotAMember)
+        if not isinstance(hello, Hello) or hello.introduction is None:
+            return None
+        if rejection is not None and not is_stranger:
             return None
         if frame.epoch != self._identity.epoch:
             return None
-        answer = self._introduce(frame.sender.name)  # as it was before: so both sides see the same
-        self._met(frame.sender, hello.introduction, source if is_stranger else "")
+        answer = self._handler.introduce_to(frame.sender.name)  # as it was before: so both sides see the same
+        self._handler.on_introduction(frame.sender, hello.introduction, source if is_stranger else "")
         return answer
 
     def _compare_disks(self, sender: Process) -> str:
-        """Say that `sender` is not the voter of its name; "" if it is, or may be.
+        """Return a refusal if `sender` has the name of a voter but another disk, and "" otherwise.
 
-        To be called after its introduction, which may name newer members. The machine is refused, so that it neither
-        counts as heard nor takes the connection of a voter that still runs.
+        Call this after handling its introduction, which may name newer members. The machine is refused so that it
+        neither counts as a live voter nor displaces the connection of a voter that still runs.
         """
-        return f"{sender.name} has another disk than the cluster knows" if self._has_other_disk(sender) else ""
+        return f"{sender.name} has another disk than the cluster knows" if self._handler.has_other_disk(sender) else ""
 
     def _compare_epochs(self, frame: Frame) -> str:
-        """Say that a peer, which has proven who it is, is of another epoch; "" if it is not."""
+        """Return a refusal if an authenticated peer is in another epoch, and "" otherwise."""
         own = self._identity.epoch
         if frame.epoch == own:
             return ""
         if frame.epoch > own:
-            self._superseded(frame.sender.name, frame.epoch)
+            self._handler.on_later_epoch(frame.sender.name, frame.epoch)
             return "the group was recovered without it"
         return f"epoch {count_of(frame.epoch)} is over: the group was recovered (epoch {count_of(own)})"

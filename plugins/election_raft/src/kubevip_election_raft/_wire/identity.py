@@ -15,7 +15,7 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 @frozen(kw_only=True)
 class Identity:
-    """Name, cluster, epoch and address of a member, and the versions of the protocol that it speaks."""
+    """The name, cluster, epoch and address of a member, and the protocol versions that it supports."""
 
     process: Process
     cluster: str
@@ -34,7 +34,7 @@ class Identity:
         return envelope.enclose(message) if before is None else envelope.enclose_changes(before, message)
 
     def common_version(self, newest: int) -> int:
-        """Return the version to speak with a peer that speaks `newest`, and has understood a greeting in the oldest."""
+        """Return the newest protocol version that both this member and a peer with version `newest` support."""
         return max([version for version in self.versions if version <= newest], default=self.versions[0])
 
     @cached_property

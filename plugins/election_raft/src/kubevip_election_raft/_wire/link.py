@@ -22,15 +22,18 @@ _TCP_INFO_RTT = struct.Struct("68xI")
 
 @define(kw_only=True, eq=False)
 class Link:
-    """Sends to one peer. `problem` says why it cannot: "refused", "no answer", "wrong CA", or the peer's refusal.
+    """The outgoing connection to one peer.
 
-    `endpoint` is where the group has the peer, `listed` where this member's configuration does, and `tried` where it is
-    tried, or reached, now: a peer that has moved is found at one of them.
+    A message that cannot be sent at once waits in a short queue, where a newer message replaces an older message of the
+    same kind.
 
-    `software` and `config` name the peer's version and configuration, `version` is that of the protocol to speak with
-    it, in which `encode` writes: see `Identity.encode`. `is_refused`: it said that this member is not wanted.
-    `lateness`: so many attempts in a row took too long. A message that cannot be sent at once waits in a short queue in
-    which a newer message replaces an older one of its kind.
+    - `endpoint`: the peer's address in the log. `listed`: its address in this member's configuration.
+    - `tried`: the one of these two that is in use or tried next, so that a peer that has moved is found.
+    - `problem`: why there is no connection: "refused", "no answer", "wrong CA", or the peer's refusal.
+    - `software` and `config`: the peer's release and the digest of its configuration.
+    - `version`: the protocol version in which `encode` writes (see `Identity.encode`).
+    - `is_refused`: the peer has refused this member.
+    - `lateness`: the number of consecutive attempts that timed out.
     """
 
     name: str
@@ -60,17 +63,14 @@ class Link:
         return frozenset((str(self.endpoint.address), str(self.listed.address)))
 
     def fail(self, problem: str) -> bool:
-        """Note why the peer is not reached where it was tried, and try the other place next.
-
-        Return whether that is new.
-        """
+        """Record why the attempt failed, and switch to the other address. Return whether the problem is new."""
         is_new = self._problems.get(self.tried) != problem
         self._problems[self.tried] = problem
         self.tried = self.listed if self.tried == self.endpoint else self.endpoint
-        said = [self._problems.get(self.endpoint, "")]
+        problems = [self._problems.get(self.endpoint, "")]
         if self.listed != self.endpoint and self.listed in self._problems:
-            said.append(f"at {self.listed}: {self._problems[self.listed]}")
-        self.problem = "; ".join(filter(None, said))
+            problems.append(f"at {self.listed}: {self._problems[self.listed]}")
+        self.problem = "; ".join(filter(None, problems))
         return is_new
 
     def send(self, *messages: Payload) -> None:
@@ -99,8 +99,10 @@ class Link:
 
     def _encode(self, message: Payload) -> bytes:
         """Return the bytes to write next: they leave out the parts that were written before."""
-        kind, self._has_spoken = type(message), True
-        before, self._written[kind] = self._written.get(kind), message
+        kind = type(message)
+        self._has_spoken = True
+        before = self._written.get(kind)
+        self._written[kind] = message
         return self.encode(message, self.version, before)
 
     def flush(self) -> bool:
@@ -128,12 +130,13 @@ class Link:
             await self._woken.wait()
 
     def wake_up(self) -> None:
-        """Note that the peer is there: it connected from its side."""
+        """End the pause before the next attempt, because the peer has connected from its side."""
         self._woken.set()
 
     def end(self, problem: str) -> None:
         """Forget the connection; its unsent messages are lost."""
-        self.connection, self.problem = None, problem
+        self.connection = None
+        self.problem = problem
         self._problems.clear()
         self._unsent.clear()
         self._written.clear()

@@ -12,9 +12,9 @@ from itertools import islice
 from kubevip import Notes
 from kubevip_election_raft._wire.codec import FrameError
 
-#: A frame has so many records at most, which take either side a tenth of a millisecond.
+#: The maximum number of records in a frame. Each side handles that many in a tenth of a millisecond.
 RECORDS_PER_FRAME = 500
-MOST_TOPICS = 8
+MAX_TOPICS = 8
 SIGN_OF_LIFE = b"\0\1\0"
 
 
@@ -45,7 +45,8 @@ class NoteDecoder:
         self._rest = data
 
     def _apply(self, frame: bytes) -> None:
-        strings, at = list[bytes](), 1
+        strings = list[bytes]()
+        at = 1
         while at < len(frame) and (length := frame[at]) <= Notes.LONGEST_RECORD:
             strings.append(frame[at + 1 : at + 1 + length])
             at += 1 + length
@@ -53,6 +54,9 @@ class NoteDecoder:
             raise FrameError("a malformed frame of notes")
         if strings:
             records = self.topics.setdefault(strings[0].decode(errors="replace"), set())
-            (records.update if frame[0] else records.difference_update)(strings[1:])
-            if len(records) > Notes.MOST_RECORDS or len(self.topics) > MOST_TOPICS:
-                raise FrameError(f"more notes than {Notes.MOST_RECORDS} in each of {MOST_TOPICS} topics")
+            if frame[0]:
+                records.update(strings[1:])
+            else:
+                records.difference_update(strings[1:])
+            if len(records) > Notes.MOST_RECORDS or len(self.topics) > MAX_TOPICS:
+                raise FrameError(f"more notes than {Notes.MOST_RECORDS} in each of {MAX_TOPICS} topics")

@@ -1,9 +1,9 @@
-"""Copies this member's notes (`kubevip.Notes`) to the members that could follow it, and keeps theirs.
+"""Replicates this member's notes (`kubevip.Notes`) to the members that could take over, and stores their notes.
 
-Notes have a connection of their own to each member, with the same keys. So no heartbeat queues behind them, and a slow
-member delays only its own copy. A member without notes opens no such connection. Notes never enter the log.
+Notes use a separate connection to each member, with the same certificates. So heartbeats never queue behind notes, and
+a slow member delays only its own copy. A member without notes opens no such connection. Notes never enter the log.
 
-The sender greets nobody by name. An earlier release takes that for a question about the group, and answers it.
+The sender's `Hello` names no receiver. An earlier release treats that as a question about the cluster, and answers it.
 """
 
 from __future__ import annotations
@@ -22,17 +22,19 @@ from kubevip_election_raft._wire.connection import Connection, read_first_frames
 from kubevip_election_raft._wire.greeting import ANYBODY
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
-from kubevip_election_raft._wire.note_frames import MOST_TOPICS, SIGN_OF_LIFE, NoteDecoder, encode_changes
+from kubevip_election_raft._wire.note_frames import MAX_TOPICS, SIGN_OF_LIFE, NoteDecoder, encode_changes
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_connection
 
 logger = logging.getLogger("kubevip.raft.transport")
 
 GREETING_SECONDS = 3.0
 #: The pause before the next attempt to connect, and between two frames.
-RETRY_SECONDS, FRAME_SECONDS = 1.0, 0.002
-#: A sender without changes shows so often that it lives; a receiver gives up after the second time.
-ALIVE_SECONDS, SILENCE_SECONDS = 1.0, 30.0
-#: The notes of a member outlive its connection for so long, since a takeover may have to wait for a majority.
+RETRY_SECONDS = 1.0
+FRAME_SECONDS = 0.002
+#: An idle sender sends a keep-alive at this interval. A receiver closes the connection after SILENCE_SECONDS.
+ALIVE_SECONDS = 1.0
+SILENCE_SECONDS = 30.0
+#: The notes of a member outlive its connection for this long, since a failover may have to wait for a majority.
 KEEP_SECONDS = 600.0
 
 _Topics = Mapping[str, frozenset[bytes]]
@@ -47,7 +49,9 @@ class NoteCarrier:
     """Sends and receives notes while `run` runs."""
 
     def __init__(self, identity: Identity, keyring: Keyring, notes: Notes) -> None:
-        self._identity, self._keyring, self._notes = identity, keyring, notes
+        self._identity = identity
+        self._keyring = keyring
+        self._notes = notes
         self._members: Latest[Mapping[str, Endpoint]] = Latest({})
         self._receiving: dict[str, CancelScope] = {}
         self._connections: set[Connection] = set()
@@ -59,14 +63,14 @@ class NoteCarrier:
             self._members.set(members)
 
     def hang_up(self) -> None:
-        """End all connections, so that they are made anew."""
+        """End all connections, so that they are made again."""
         for connection in self._connections:
             connection.hang_up()
 
     async def run(self, find_link: Callable[[str], Link | None]) -> None:
         """Keep the copy of each member up to date, until cancelled.
 
-        :param find_link: returns the link for heartbeats to a member; one guest has none to another.
+        :param find_link: returns the link for heartbeats to a member; one non-voter has none to another.
         """
         sending: dict[str, CancelScope] = {}
         try:
@@ -74,7 +78,10 @@ class NoteCarrier:
                 members = None
                 while True:
                     members = await self._members.wait_for_change(members)
-                    (self._notes.carriers.add if members else self._notes.carriers.discard)(self)
+                    if members:
+                        self._notes.carriers.add(self)
+                    else:
+                        self._notes.carriers.discard(self)
                     for name in sending.keys() - members.keys():
                         sending.pop(name).cancel()
                     for name in members.keys() - sending.keys():
@@ -89,7 +96,8 @@ class NoteCarrier:
         with scope:
             while True:
                 await self._notes.own.wait_until(lambda topics: any(topics.values()))
-                link, endpoint = find_link(name), self._members.value.get(name)
+                link = find_link(name)
+                endpoint = self._members.value.get(name)
                 if endpoint is not None and (link is None or (link.connection is not None and link.takes_notes)):
                     try:
                         await self._send(name, endpoint if link is None else link.tried)
@@ -111,7 +119,8 @@ class NoteCarrier:
             try:
                 sent: _Topics = {}
                 while True:
-                    before, sent = sent, self._notes.own.value
+                    before = sent
+                    sent = self._notes.own.value
                     for frame in self._encode(before, sent):
                         await connection.send(frame)
                         await sleep(FRAME_SECONDS)
@@ -122,7 +131,7 @@ class NoteCarrier:
 
     async def _greet(self, name: str, endpoint: Endpoint, connection: Connection) -> bool:
         await connect(connection.socket, endpoint)
-        await connection.shake_hands()
+        await connection.handshake()
         if connection.peer_names is not None and name not in connection.peer_names:
             return False
         await connection.send(self._identity.encode(Hello(to=ANYBODY, has_notes=True)))
@@ -140,7 +149,7 @@ class NoteCarrier:
             return
         if self._changes[0] is not before or self._changes[1] is not after:
             changes: list[tuple[str, frozenset[bytes], bool]] = []
-            for topic, records in islice(after.items(), MOST_TOPICS):
+            for topic, records in islice(after.items(), MAX_TOPICS):
                 old = before.get(topic, frozenset())
                 changes += [(topic, old - records, False), (topic, records - old, True)] if old is not records else []
             self._changes = before, after, changes
@@ -154,19 +163,22 @@ class NoteCarrier:
 
         :param proven: the names that it has proven; without keys its address decides.
         """
-        name, endpoint = hello.sender.name, self._members.value.get(hello.sender.name)
+        name = hello.sender.name
+        endpoint = self._members.value.get(hello.sender.name)
         if endpoint is None or (hello.cluster, hello.epoch) != (self._identity.cluster, self._identity.epoch):
             return f"notes of {name}, which is not a member of the group"
         is_proven = source == str(endpoint.address) if proven is None else name in proven
         return "" if is_proven else f"notes of a machine that is not {name}"
 
     async def receive(self, name: str, connection: Connection) -> None:
-        """Keep the notes of a member that was welcomed, until it connects anew, or long after its connection ended."""
-        if (older := self._receiving.get(name)) is not None:
+        """Keep the notes of a member that was welcomed, until it connects again, or long after its connection ended."""
+        older = self._receiving.get(name)
+        if older is not None:
             older.cancel()
         decoder = NoteDecoder()
         with CancelScope() as scope:
-            self._receiving[name], self._notes.heard[self, name] = scope, decoder.topics
+            self._receiving[name] = scope
+            self._notes.heard[self, name] = decoder.topics
             try:
                 await self._read(name, connection, decoder)
                 await sleep(KEEP_SECONDS)
@@ -179,7 +191,8 @@ class NoteCarrier:
         try:
             while name in self._members.value:
                 with fail_after(SILENCE_SECONDS):
-                    if not (data := await connection.read()):
+                    data = await connection.read()
+                    if not data:
                         return
                 decoder.feed(data)
                 await sleep(FRAME_SECONDS)

@@ -11,7 +11,8 @@ from kubevip_election_raft._wire.codec import Envelope, Payload
 class SecondEnvelope(Envelope):
     """Version 2, which does not pack lists."""
 
-    version, _packs = 2, False
+    version = 2
+    _packs = False
 
 
 class FirstEnvelope(SecondEnvelope):

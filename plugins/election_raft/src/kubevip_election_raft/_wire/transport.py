@@ -1,14 +1,14 @@
-"""Frames between members over TCP: one outgoing connection a peer, used for sending, and theirs, used for receiving.
+"""Carries frames between members over TCP, with one connection for each direction between two peers.
 
-Nothing is promised about delivery: a message that cannot be sent at once waits in a short queue in which a newer
-message replaces an older one of its kind, and a broken connection loses its unsent messages. The protocol asks again.
+Delivery is not guaranteed, because the protocol retries by itself. A message that cannot be sent at once waits in a
+short queue, where a newer message replaces an older message of the same kind. A broken connection loses its unsent
+messages.
 
-`send` works without a task switch when the kernel has room. A batch of messages to a peer, or of answers to one read
-from it, is one write, so a heartbeat costs one system call on either side, and the sealing of some hundred bytes.
+`send` needs no task switch if the kernel has buffer space. A batch of messages to one peer is one write. So a heartbeat
+costs one system call on each side, plus the encryption of a few hundred bytes.
 
-With keys, nothing of a frame is looked at before the other side has proven its name. Without, its address has to do.
-The goodbye from a dead peer's parent process comes without either, and is believed for the secret in it
-(`death_notices`).
+With TLS, no frame is parsed before the other side has proven its name. Without TLS, its source address must match. A
+goodbye from the keeper of a dead peer needs neither, because its secret authenticates it (see `death_notices`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 import math
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
 from anyio import (
@@ -32,7 +32,7 @@ from anyio import (
 from anyio.abc import TaskGroup
 
 from kubevip import Notes
-from kubevip_election_raft._consensus.values.messages import Goodbye, Introduction, Message, Process
+from kubevip_election_raft._consensus.values.messages import Goodbye, Message, Process
 from kubevip_election_raft._serialization import prepare
 from kubevip_election_raft._tls.channel import ChannelError
 from kubevip_election_raft._tls.keyring import Keyring
@@ -51,6 +51,7 @@ from kubevip_election_raft._wire.connection import Connection, read_first_frames
 from kubevip_election_raft._wire.death_notices import SecretHashes, read_goodbye
 from kubevip_election_raft._wire.goodbye import HEARD
 from kubevip_election_raft._wire.greeting import Greeting, is_request
+from kubevip_election_raft._wire.handler import TransportHandler
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
 from kubevip_election_raft._wire.notes import NoteCarrier, is_for_notes
@@ -60,28 +61,31 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_conne
 
 logger = logging.getLogger("kubevip.raft.transport")
 
-#: A connection attempt may take so long, and its handshake and greeting once more, on either side.
+#: The time limit for connecting, and again for the handshake and the greeting, on either side.
 HANDSHAKE_SECONDS = 0.5
 
-#: Members get so many times as long, when they need it: one that starts has a handshake with each guest at once, and if
-#: all of them gave up and came again it would never be done.
+#: Members get up to this multiple of the time limit. A starting member has handshakes with all non-voters at once, and
+#: would never finish if they all timed out and retried.
 SLOW_HANDSHAKE_TIMES = 6
 
-#: Pause before the next attempt; drawn from this range. None after a connection that had worked for some time.
-SHORTEST_RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.03, 0.12
+#: The range of the random pause before reconnecting. There is no pause if the connection lasted LASTING_SECONDS.
+SHORTEST_RETRY_SECONDS = 0.03
+LONGEST_RETRY_SECONDS = 0.12
 LASTING_SECONDS = 1.0
 
-#: Of more peers than this each is tried less often: with fifty guests a part of them may be off.
+#: With more peers than this, each peer is retried less often, because some of many non-voters are usually off.
 FEW_LINKS = 4
 
-#: The pause is so many times longer after a peer has refused this node as a non-member.
+#: The pause is multiplied by this factor after a peer has refused this node as a non-member.
 REFUSED_TIMES = 12.0
 
 #: The interval of pings, unless other messages flow; and the silence after which a connection is closed.
-PING_SECONDS, SILENCE_SECONDS = 1.0, 5.0
+PING_SECONDS = 1.0
+SILENCE_SECONDS = 5.0
 
-#: How often the files of the keys are looked at, and the pause between one peer and the next when they changed.
-KEYS_SECONDS, RENEWAL_SECONDS = 2.0, 0.5
+#: The interval for checking the certificate files, and the pause between reconnecting two peers after a change.
+KEYS_SECONDS = 2.0
+RENEWAL_SECONDS = 0.5
 
 
 class Transport:
@@ -92,63 +96,36 @@ class Transport:
         identity: Identity,
         peers: Mapping[str, Endpoint],
         keyring: Keyring,
+        handler: TransportHandler,
         *,
-        receive: Callable[[Process, Sequence[Message]], None],
-        lost: Callable[[str], None],
         clock: Callable[[], float],
         rng: Random,
-        digest: Callable[[], str] = str,
-        superseded: Callable[[str, int], None] = lambda peer, epoch: None,
-        introduce: Callable[[str], Introduction] = lambda peer: Introduction(),
-        object_to: Callable[[Introduction | None], str] = lambda introduction: "",
-        has_other_disk: Callable[[Process], bool] = lambda sender: False,
-        met: Callable[[Process, Introduction, str], None] = lambda sender, introduction, source: None,
-        secret_hash: str = "",
         listed: Mapping[str, Endpoint] | None = None,
         admits_members: bool = False,
-        complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
-        hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
         notes: Notes | None = None,
     ) -> None:
-        """Make a link for each peer; nothing is opened yet.
+        """Create a link for each peer. No connection is opened yet.
 
-        :param receive: called with the messages of a peer that came in one read, in the order of its connection.
-        :param lost: called when a connection from or to a peer ended that had worked.
-        :param digest: names the configuration that runs here now; pings carry it.
-        :param superseded: called with the name of a peer and its epoch when that is later than this member's.
-        :param introduce: returns how this member introduces itself now to a peer, given its name.
-        :param object_to: says why a member that introduces itself so cannot be spoken with, or "".
-        :param has_other_disk: says whether a machine has the name of a voter, and is not that voter.
-        :param met: called with a sender, its introduction, and its address; the address is empty for a peer or a proven
-            name.
-        :param secret_hash: by which peers are to believe that this process is dead.
-        :param listed: where peers may be found that are not where `peers` has them.
-        :param admits_members: the leader admits any machine that proves its name, so a refusal of such a machine is not
-            logged.
-        :param complete_ping: adds to a ping that is about to be sent.
-        :param hear_ping: called with the name of a peer and each of its pings.
-        :param notes: the notes that this member exchanges with others, on further connections.
+        :param listed: alternative addresses for peers that do not answer at their address in `peers`.
+        :param admits_members: the leader admits any machine that proves its name, so refusing one is not logged.
+        :param notes: the notes that this member exchanges with other members, on separate connections.
         """
-        self._identity, self._keyring, self._digest = identity, keyring, digest
-        self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
-        self._greeting = Greeting(
-            identity,
-            introduce=introduce,
-            met=met,
-            superseded=superseded,
-            object_to=object_to,
-            has_other_disk=has_other_disk,
-        )
-        self._listed, self._admits_members = dict(listed or {}), admits_members
-        self._complete_ping, self._hear_ping = complete_ping, hear_ping
+        self._identity = identity
+        self._keyring = keyring
+        self._handler = handler
+        self._clock = clock
+        self._rng = rng
+        self._greeting = Greeting(identity, handler)
+        self._listed = dict(listed or {})
+        self._admits_members = admits_members
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
         self._admission = Admission(self._addresses, clock)
-        self._secret_hash, self._peer_hashes = secret_hash, SecretHashes()
+        self._peer_hashes = SecretHashes()
         self._tasks: TaskGroup | None = None
         self.notes = NoteCarrier(identity, keyring, notes or Notes())
-        prepare(Payload)  # some messages are first needed in a takeover
+        prepare(Payload)  # some messages are first needed in a failover
 
     @property
     def refused_count(self) -> int:
@@ -166,7 +143,8 @@ class Transport:
 
     def send(self, to: str, message: Payload) -> None:
         """Send a message to a peer, or drop it; never blocks."""
-        if (link := self.links.get(to)) is not None:
+        link = self.links.get(to)
+        if link is not None:
             link.send(message)
 
     def send_all(self, messages: Iterable[tuple[str, Payload]]) -> None:
@@ -175,7 +153,8 @@ class Transport:
         for to, message in messages:
             by_peer.setdefault(to, []).append(message)
         for to, batch in by_peer.items():
-            if (link := self.links.get(to)) is not None:
+            link = self.links.get(to)
+            if link is not None:
                 link.send(*batch)
 
     def set_peers(self, peers: Mapping[str, Endpoint]) -> None:
@@ -187,7 +166,8 @@ class Transport:
             else:
                 del self.links[name]
                 link.scope.cancel()
-                if (connection := self._incoming.get(name)) is not None:
+                connection = self._incoming.get(name)
+                if connection is not None:
                     connection.hang_up()
         for name, endpoint in peers.items():
             if name not in self.links:
@@ -242,7 +222,8 @@ class Transport:
     async def _keep_connected(self, link: Link) -> None:
         with link.scope:
             while True:
-                began, has_worked = self._clock(), False
+                began = self._clock()
+                has_worked = False
                 try:
                     connection = new_connection(self._identity.own)
                 except OSError as error:
@@ -267,8 +248,9 @@ class Transport:
                 logger.info("cannot reach peer=%s at=%s: %s", link.name, tried, problem)
             return False
         logger.info("connected to peer=%s at=%s", link.name, link.tried)
-        link.connection, link.problem = connection, ""
-        self.send(link.name, self._make_ping())  # first: a voter has to know when its promise is over
+        link.connection = connection
+        link.problem = ""
+        self.send(link.name, self._handler.make_ping())  # first: a voter has to know when its promise is over
         try:
             async with create_task_group() as tg:
                 tg.start_soon(link.keep_flushing)
@@ -278,7 +260,7 @@ class Transport:
             link.end("connection lost")
         logger.info("connection to peer=%s ended", link.name)
         if self.links.get(link.name) is link:
-            self._lost(link.name)
+            self._handler.on_disconnected(link.name)
         return True
 
     async def _greet(self, link: Link, connection: Connection, limit: CancelScope) -> str:
@@ -286,7 +268,7 @@ class Transport:
         try:
             await connect(connection.socket, link.tried)
             limit.deadline = current_time() + HANDSHAKE_SECONDS * (1 + link.lateness)
-            await connection.shake_hands()
+            await connection.handshake()
             names = connection.peer_names
             if names is not None and link.name not in names:
                 return f"{', '.join(names) or 'nobody'} is there"
@@ -323,20 +305,22 @@ class Transport:
                 continue
             connection.setblocking(False)
             address = str(source[0]).partition("%")[0]
-            place = self._admission.admit(address)
-            if place is None:
+            slot = self._admission.admit(address)
+            if slot is None:
                 connection.close()
                 continue
-            tg.start_soon(self._serve, connection, address, place)
+            tg.start_soon(self._serve, connection, address, slot)
 
-    async def _serve(self, accepted: socket.socket, source: str, place: str) -> None:
+    async def _serve(self, accepted: socket.socket, source: str, slot: str) -> None:
         with accepted:
-            decoder, frames = self._new_decoder(), list[Frame]()
+            decoder = self._new_decoder()
+            frames = list[Frame]()
             connection = Connection(accepted, self._keyring.channel(is_server=True))
             try:
                 tune(accepted)
-                with move_on_after(HANDSHAKE_SECONDS * (SLOW_HANDSHAKE_TIMES if place else 1)) as limit:
-                    if (goodbye := await read_goodbye(accepted)) is not None:
+                with move_on_after(HANDSHAKE_SECONDS * (SLOW_HANDSHAKE_TIMES if slot else 1)) as limit:
+                    goodbye = await read_goodbye(accepted)
+                    if goodbye is not None:
                         self._handle_goodbye(goodbye, accepted, source)
                         return
                     frames = await self._read_hello(connection, decoder, source)
@@ -345,7 +329,7 @@ class Transport:
             except (OSError, ChannelError, FrameError) as error:
                 self._admission.refuse(source, str(error))
             finally:
-                self._admission.leave(place)
+                self._admission.leave(slot)
             if frames and is_for_notes(frames[0]):
                 await self.notes.receive(frames[0].sender.name, connection)
             elif frames:
@@ -353,17 +337,19 @@ class Transport:
                 await self._listen_to(frames[0].sender, connection, decoder, frames[1:])
 
     def _handle_goodbye(self, goodbye: bytes, accepted: socket.socket, source: str) -> None:
-        if (process := self._peer_hashes.dead(goodbye)) is None:
-            self._admission.refuse(source, "a goodbye that nobody has to believe")
+        process = self._peer_hashes.dead(goodbye)
+        if process is None:
+            self._admission.refuse(source, "a goodbye with an unknown secret")
             return
         logger.info("peer=%s is dead, as its parent process reports incarnation=%d", process.name, process.incarnation)
-        self._receive(process, (Goodbye(),))
+        self._handler.on_messages(process, (Goodbye(),))
         accepted.send(HEARD)
 
     async def _read_hello(self, connection: Connection, decoder: Decoder, source: str) -> list[Frame]:
         """Return the hello and any frames that came with it; nothing when it was refused, or only asked."""
-        await connection.shake_hands()
-        if not (frames := await read_first_frames(connection, decoder)):
+        await connection.handshake()
+        frames = await read_first_frames(connection, decoder)
+        if not frames:
             return []
         if is_for_notes(frames[0]):
             refusal = self.notes.find_refusal(frames[0], source, connection.peer_names)
@@ -381,11 +367,13 @@ class Transport:
         return [] if is_request(frames[0]) and not is_for_notes(frames[0]) else frames
 
     async def _listen_to(self, sender: Process, connection: Connection, decoder: Decoder, frames: list[Frame]) -> None:
-        if (older := self._incoming.get(sender.name)) is not None:
-            older.hang_up()  # its reader ends; the newer one speaks for the peer
+        older = self._incoming.get(sender.name)
+        if older is not None:
+            older.hang_up()  # its reader ends, and the new connection replaces it
         self._incoming[sender.name] = connection
-        if (link := self.links.get(sender.name)) is not None:
-            link.wake_up()  # it is there
+        link = self.links.get(sender.name)
+        if link is not None:
+            link.wake_up()  # the peer is up, so reconnect at once
         self._heard_at[sender.name] = self._clock()
 
         def receive() -> bool:
@@ -406,17 +394,18 @@ class Transport:
         if self._incoming.get(sender.name) is connection:
             del self._incoming[sender.name]
             if sender.name in self.links:
-                self._lost(sender.name)
+                self._handler.on_disconnected(sender.name)
 
     def _handle_frames(self, sender: Process, frames: list[Frame]) -> None:
         messages: list[Message] = []
         try:
             for frame in frames:
-                if (message := self._message_of(sender, frame)) is not None:
+                message = self._message_of(sender, frame)
+                if message is not None:
                     messages.append(message)
         finally:
             if messages:
-                self._receive(sender, messages)
+                self._handler.on_messages(sender, messages)
 
     def _message_of(self, sender: Process, frame: Frame) -> Message | None:
         """Return the message, unless it is one between transports.
@@ -428,10 +417,11 @@ class Transport:
             raise FrameError(f"a frame of {frame.sender} on a connection of {sender}")
         message = frame.message
         if isinstance(message, Ping):
-            if (link := self.links.get(sender.name)) is not None:
+            link = self.links.get(sender.name)
+            if link is not None:
                 link.config = message.config
             self._peer_hashes.learn(sender, message.secret_hash)
-            self._hear_ping(sender.name, message)
+            self._handler.on_ping(sender.name, message)
             return None
         return None if isinstance(message, Hello | Welcome) else message
 
@@ -443,12 +433,9 @@ class Transport:
 
     def ping_all(self) -> None:
         """Send a ping to each peer for which it is new, or that got no message since the last one."""
-        ping = self._make_ping()
+        ping = self._handler.make_ping()
         for link in self.links.values():
             link.send_ping(ping)
-
-    def _make_ping(self) -> Ping:
-        return self._complete_ping(Ping(config=self._digest(), secret_hash=self._secret_hash))
 
     async def _ping(self) -> None:
         while True:
@@ -459,9 +446,9 @@ class Transport:
                     connection.hang_up()
 
     async def _watch_keys(self) -> None:
-        """Load new keys, and then make every connection anew: a peer that the old keys admitted may be barred now.
+        """Load changed certificates, and then reconnect, because a peer that was trusted before may no longer be.
 
-        One peer after the other, so that a holder hears the answers of the others meanwhile.
+        Peers are reconnected one at a time, so that a holder keeps getting responses from the other voters.
         """
         limiter = CapacityLimiter(1)
         while True:

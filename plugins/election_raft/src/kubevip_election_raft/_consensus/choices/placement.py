@@ -1,12 +1,16 @@
-"""Places groups on members, as leader, by the offers of the members that are there. Level-triggered.
+"""Decides, on the leader, which member should hold each group. The input is the offers of the live members.
 
-A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
-is unfit while another is fit, or serves less of it than another would, or has a hung disk while another is as fit, or
-does not get the lease; an operator asked for it; or a preferred member has been back for long enough. A holder that is
-well, or no worse than the others, keeps its groups. An overloaded member gets a group only if no member that keeps up
-can hold as much of it. A member that cannot get a lease comes after all others, because it would serve nothing.
+Each decision is computed from the current state, not from events. A move interrupts clients, so a group moves only for
+one of these reasons:
 
-Each member offers by its own file, and files differ while they are changed one after the other.
+- Its holder is dead or restarted, or no longer offers to hold the group, or does not get the lease.
+- Another member is fitter than an unfit holder, or could serve more of the group.
+- The holder's disk hangs, and another member is just as fit.
+- An operator asked for the move, or a preferred member has been back for long enough.
+
+An overloaded member gets a group only if no other member can serve as much of it. A member that cannot get a lease
+comes last, because it would serve nothing. Each member makes its offers from its own configuration, so offers can
+disagree while the configuration is being rolled out.
 """
 
 from __future__ import annotations
@@ -21,52 +25,56 @@ from attrs import define, field, frozen
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers, SplitOffers
 from kubevip_election_raft._consensus.values.sizes import (
+    BATCH_SECONDS,
     FEW_MEMBERS,
     FEW_NEW_GROUPS,
+    GROUPS_PER_BATCH,
     GROUPS_PER_ENTRY,
-    GROUPS_PER_PART,
-    MOST_AT_ONCE,
-    MOST_SMALL_PARTS,
-    NEW_GROUPS_PER_PART,
-    PART_SECONDS,
+    MAX_AT_ONCE,
+    MAX_SMALL_BATCHES,
+    MIN_BATCH_SIZE,
+    NEW_GROUPS_PER_BATCH,
     SETTLE_SECONDS_PER_GROUP,
-    SMALLEST_PART,
 )
 
 #: A group leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: A member that is less fit than this cannot serve all of a group; a fitness between this and 100 moves no group.
+#: A member with a lower fitness cannot serve all of a group. Differences above this value never move a group.
 WHOLE_FITNESS = 50
 
 
-#: Why a process is not there, for people; empty when it is, or may be.
+#: Returns the reason why a process is gone, for the operator; "" if the process may still be running.
 Gone = Callable[[Process], str]
 
 #: By member, the weight of the groups that it is to hold.
 Load = Mapping[str, int]
 
 
-def choose_part_size(groups: int) -> int:
-    """Return how many groups move at a time where there are so many in all."""
-    return min(max(math.ceil(groups / MOST_SMALL_PARTS), SMALLEST_PART), GROUPS_PER_PART)
+def choose_batch_size(groups: int) -> int:
+    """Return how many groups move in one batch, given the total number of groups."""
+    return min(max(math.ceil(groups / MAX_SMALL_BATCHES), MIN_BATCH_SIZE), GROUPS_PER_BATCH)
 
 
-class PartLimit:
-    """Lets a number of decisions pass in each part. A part begins with its first decision, so a few never wait."""
+class BatchLimit:
+    """Limits the number of decisions per batch. A batch starts with its first decision, so a few never wait."""
 
     def __init__(self) -> None:
-        self._size, self._count, self._ends_at = 0, 0, -math.inf
+        self._size = 0
+        self._count = 0
+        self._ends_at = -math.inf
 
     @property
     def next_at(self) -> float:
-        """When the next part begins, if this one is full; infinity while it has room."""
+        """When the next batch starts if this batch is full; infinity while it has room."""
         return self._ends_at if 0 < self._count == self._size else math.inf
 
     def admit(self, decisions: Iterator[Placed], size: int, now: float) -> tuple[Placed, ...]:
-        """Return the first decisions, as many as a part of `size` has room for; the others are not read."""
+        """Return as many decisions as fit into a batch of `size`. The remaining decisions are not consumed."""
         if now >= self._ends_at or not self._count:
-            self._size, self._count, self._ends_at = size, 0, now + PART_SECONDS
+            self._size = size
+            self._count = 0
+            self._ends_at = now + BATCH_SECONDS
         admitted = tuple(islice(decisions, self._size - self._count))
         self._count += len(admitted)
         return admitted
@@ -83,8 +91,8 @@ class LiveMember:
     is_leaving: bool = False
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
-    #: When it last failed to get a lease, while it is on probation for that; it counts as overloaded, too. Infinity:
-    #: the member says itself that it would fail.
+    #: When the member last failed to get a lease, while it is on probation; it then counts as overloaded, too. Infinity
+    #: means that the member itself reports that it would fail.
     failed_at: float = -math.inf
 
     @property
@@ -108,10 +116,10 @@ class LiveMember:
 
 @define(eq=False)
 class Placer:
-    """Decides where groups go, for one leadership. `own` is the leader; `order` are all members as configured.
+    """Decides where groups go, during one leadership. `own` is the leader, and `order` lists all members.
 
-    A group that nobody is to hold yet is placed when all members stand for it, or `settle_seconds` after the first did;
-    `prefer_seconds` after that, if a preferred member does not stand for it and would come first.
+    A new group is placed as soon as all members have offered to hold it, or `settle_seconds` after the first offer. If
+    the offer of a preferred member is still missing, the wait is `prefer_seconds` instead.
     """
 
     own: str
@@ -127,13 +135,13 @@ class Placer:
     #: by group, a placement whose member does not get the lease
     unserved: Mapping[str, Placement] = field(factory=dict[str, Placement])
     #: when to decide again even without an event
-    look_at: float = math.inf
-    #: when the next part of the postponed groups moves; afterwards, when the last part did
-    next_part_at: float = -math.inf
-    _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
-    _moves: PartLimit = field(factory=PartLimit)
-    _firsts: PartLimit = field(factory=PartLimit)
-    _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
+    review_at: float = math.inf
+    #: when the next batch of postponed groups moves; afterwards, when the last batch moved
+    next_batch_at: float = -math.inf
+    _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later batch
+    _moves: BatchLimit = field(factory=BatchLimit)
+    _firsts: BatchLimit = field(factory=BatchLimit)
+    _unplaced: dict[str, None] = field(factory=dict[str, None])  # offered, but not placed yet
     _live: Mapping[str, LiveMember] = field(factory=dict[str, LiveMember])  # at the last decision
     _offered_at: dict[str, float] = field(factory=dict[str, float])
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
@@ -151,81 +159,89 @@ class Placer:
             del self._unplaced[group]
 
     def decide(self, live: Mapping[str, LiveMember], gone: Gone, now: float) -> tuple[Placed, ...]:
-        """Return the changes that are needed, or the first part of them; nothing when all is well.
+        """Return the necessary changes, or the first batch of them. Call it again at `review_at`.
 
-        `look_at` says when to go on.
-
-        :param live: by name, every member that is there and has sent its offers.
-        :param gone: returns why a process is not there.
+        :param live: by name, every live member that has sent its offers.
+        :param gone: returns the reason why a process is gone.
         """
-        self.look_at = math.inf
+        self.review_at = math.inf
         self._note_live_members(live, now)
         self._note_offers(live)
-        dark, served = self._find_groups_to_move(live, gone)
+        down, served = self._find_groups_to_move(live, gone)
         self._postponed = []
-        if not (dark or served or self._unplaced):
+        if not (down or served or self._unplaced):
             return ()
         load = dict(self.load(live))
-        most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(live), FEW_MEMBERS), 1)
-        urgent = tuple(islice(self._decide_each(dark.items(), live, load, now), most))
-        waiting, new = iter(served.items()), ((group, "first") for group in self._unplaced)
-        moves = self._moves.admit(self._decide_each(waiting, live, load, now), choose_part_size(len(self.wanted)), now)
-        firsts = self._firsts.admit(self._decide_each(new, live, load, now), NEW_GROUPS_PER_PART, now)
-        self._postponed = [group for group, _ in waiting]  # the part had no room for these
+        max_urgent = max(MAX_AT_ONCE * FEW_MEMBERS // max(len(live), FEW_MEMBERS), 1)
+        urgent = tuple(islice(self._decide_each(down.items(), live, load, now), max_urgent))
+        waiting = iter(served.items())
+        new = ((group, "first") for group in self._unplaced)
+        moves = self._moves.admit(self._decide_each(waiting, live, load, now), choose_batch_size(len(self.wanted)), now)
+        firsts = self._firsts.admit(self._decide_each(new, live, load, now), NEW_GROUPS_PER_BATCH, now)
+        self._postponed = [group for group, _ in waiting]  # the batch had no room for these
         if self._postponed:
-            self.next_part_at = self._moves.next_at
-        self.look_at = now if len(urgent) == most else min(self.look_at, self._moves.next_at, self._firsts.next_at)
+            self.next_batch_at = self._moves.next_at
+        self.review_at = (
+            now if len(urgent) == max_urgent else min(self.review_at, self._moves.next_at, self._firsts.next_at)
+        )
         return urgent + moves + firsts
 
     def count_kept(self, name: str) -> int:
-        """Return how many groups stay with a leaving member after the last part, because nobody else takes them."""
+        """Return how many groups stay on a leaving member after the last batch, because no member takes them."""
         takers = [member for member in self._live.values() if not member.is_leaving]
         postponed = [group for group in self._postponed if self.wanted[group].process.name == name]
         return self.held[name] - sum(any(group in taker.offers for taker in takers) for group in postponed)
 
     def _find_groups_to_move(self, live: Mapping[str, LiveMember], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the groups that nobody serves, which move at once, and the others, which move in parts.
+        """Return the groups that are down, which move at once, and the served groups, which move in batches.
 
-        Each comes with the reason to move it; "" where it moves only if another member is better than its holder.
+        Each group comes with the reason to move it. An empty reason means that it moves only if a better member exists.
         """
-        dark, served = dict[str, str](), dict[str, str]()
+        down = dict[str, str]()
+        served = dict[str, str]()
         for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
-            member, stopped = live.get(placement.process.name), f"{placement.process.name} stopped"
+            member = live.get(placement.process.name)
+            stopped = f"{placement.process.name} stopped"
             if member is None or member.process != placement.process:
-                if why := gone(placement.process):  # else it may well be there
-                    dark |= dict.fromkeys(groups, why)
+                why = gone(placement.process)
+                if why:  # otherwise it may still be running
+                    down |= dict.fromkeys(groups, why)
                 continue
-            offers, is_leaving, has_hung_disk = member.offers, member.is_leaving, member.has_hung_disk
+            offers = member.offers
+            is_leaving = member.is_leaving
+            has_hung_disk = member.has_hung_disk
             for group in groups:
                 offer = offers.get(group)
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
-                    dark[group] = stopped
+                    down[group] = stopped
                 elif is_leaving:
                     served[group] = stopped
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer or has_hung_disk:
                     served[group] = ""
         for group, placement in self.unserved.items():
-            if self.wanted.get(group) == placement and group not in dark:
-                dark[group] = f"{placement.process.name} did not get the lease"
+            if self.wanted.get(group) == placement and group not in down:
+                down[group] = f"{placement.process.name} did not get the lease"
                 served.pop(group, None)
-        return dark, served
+        return down, served
 
     def _decide_each(
         self, groups: Iterable[tuple[str, str]], live: Mapping[str, LiveMember], load: dict[str, int], now: float
     ) -> Iterator[Placed]:
-        """Yield the moves of these groups, and keep `load` up to date; look no further than the caller reads."""
+        """Yield the moves of these groups lazily, and keep `load` up to date."""
         takers = sorted([member for member in live.values() if not member.is_leaving], key=self._precedence)
         for group, why in groups:
-            if (placed := self._decide_one(group, why, live, takers, load, now)) is not None:
+            placed = self._decide_one(group, why, live, takers, load, now)
+            if placed is not None:
                 weight = self._weight(live, group)
-                if (before := self.wanted.get(group)) is not None:
+                before = self.wanted.get(group)
+                if before is not None:
                     load[before.process.name] -= weight
                 if placed.process is not None:
                     load[placed.process.name] = load.get(placed.process.name, 0) + weight
                 yield placed
 
     def load(self, live: Mapping[str, LiveMember]) -> Counter[str]:
-        """Return how much each member is to hold."""
+        """Return, for each member, the total weight of the groups that are placed on it."""
         load = Counter[str]()
         for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
             name = placement.process.name
@@ -234,7 +250,7 @@ class Placer:
         return load
 
     def refusal(self, group: str, to: str, live: Mapping[str, LiveMember]) -> str:
-        """Say why `group` cannot be moved to the member `to`, which is there; "" if it can."""
+        """Return why `group` cannot move to the live member `to`, or "" if it can."""
         member = live[to]
         if group not in member.offers:
             return f"{to} is no candidate for any group" if not member.offers else f"{to} is no candidate for {group}"
@@ -245,9 +261,10 @@ class Placer:
         if member.failed_at == math.inf:
             return f"{to} does not reach a quorum of the voters"
         rivals = [other for other in live.values() if group in other.offers and not other.has_failed]
-        best = max((_grade(other, group) for other in rivals), default=0)
-        if (grade := _grade(member, group)) < best:
-            what = f"cannot hold all of {group}" if grade else f"is unfit for {group}, or drained"
+        best = max((_effective_fitness(other, group) for other in rivals), default=0)
+        fitness = _effective_fitness(member, group)
+        if fitness < best:
+            what = f"cannot hold all of {group}" if fitness else f"is unfit for {group}, or drained"
             return f"{to} {what}, and would give it away again"
         return ""
 
@@ -260,27 +277,28 @@ class Placer:
         if placement is None and not self._is_settled(group, _offering(group, live.values()), now):
             return None
         if placement is not None and not why:
-            return self._better(group, live[placement.process.name], _offering(group, takers), load, now)
-        if (best := _choose(group, takers, load)) is not None:
+            return self._find_better_holder(group, live[placement.process.name], _offering(group, takers), load, now)
+        best = _choose(group, takers, load)
+        if best is not None:
             return Placed(group=group, process=best.process, why=why)
         if placement is not None and placement.process.name in live and not _offering(group, live.values()):
             return Placed(group=group, process=None, why=f"nobody stands for {group}")
         return None
 
     def _is_settled(self, group: str, candidates: Sequence[LiveMember], now: float) -> bool:
-        """Return whether all offers are known by now for a group that is not placed yet."""
+        """Return whether a new group has waited long enough for the offers of all members."""
         if len(candidates) == len(self.order):
             return True
-        is_missed = any(self._is_missed(group, member, candidates) for member in candidates)
-        wait = self.prefer_seconds if is_missed else self.settle_seconds
+        awaits_preferred = any(self._awaits_preferred(group, member, candidates) for member in candidates)
+        wait = self.prefer_seconds if awaits_preferred else self.settle_seconds
         if len(self._unplaced) > FEW_NEW_GROUPS:
             wait += SETTLE_SECONDS_PER_GROUP * len(self._unplaced)
         due = self._offered_at.setdefault(group, now) + wait
         if now < due:
-            self.look_at = min(self.look_at, due)
+            self.review_at = min(self.review_at, due)
         return now >= due
 
-    def _is_missed(self, group: str, member: LiveMember, candidates: Sequence[LiveMember]) -> bool:
+    def _awaits_preferred(self, group: str, member: LiveMember, candidates: Sequence[LiveMember]) -> bool:
         """Return whether `member` prefers, for a group, a member that has not offered to hold it yet."""
         held_offer = member.offers[group]
         if not held_offer.prefer:
@@ -288,27 +306,34 @@ class Placer:
         best = min(_rank(other, held_offer) for other in candidates)
         return any(name in self.order for name in held_offer.prefer[:best])
 
-    def _better(
+    def _find_better_holder(
         self, group: str, holder: LiveMember, candidates: Sequence[LiveMember], load: Load, now: float
     ) -> Placed | None:
-        """Return where a group goes although its holder is there and stands for it."""
+        """Return a move to a fitter or preferred member, for a group whose holder is alive and offers to keep it."""
         others = [member for member in candidates if member is not holder]
-        mine = _grade(holder, group)
-        fit = [member for member in others if _grade(member, group) > mine and not member.has_failed]
-        if (best := _choose(group, fit, load)) is not None:
+        holder_fitness = _effective_fitness(holder, group)
+        fit = [
+            member for member in others if _effective_fitness(member, group) > holder_fitness and not member.has_failed
+        ]
+        best = _choose(group, fit, load)
+        if best is not None:
             due = self._moved_unfit_at.get(group, -math.inf) + UNFIT_MOVE_SECONDS
             if now < due:
-                self.look_at = min(self.look_at, due)
+                self.review_at = min(self.review_at, due)
                 return None
             self._moved_unfit_at[group] = now
-            why = "cannot hold all of it" if mine else "was drained" if holder.offers[group].is_drained else "is unfit"
+            if holder_fitness:
+                why = "cannot hold all of it"
+            else:
+                why = "was drained" if holder.offers[group].is_drained else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
         # Skip overloaded members: the holder serves as much as they could.
         held_offer = holder.offers[group]
         able = [member for member in others if not member.is_overloaded]
         if holder.has_hung_disk:
             as_fit = [member for member in able if 0 < member.offers[group].fitness >= held_offer.fitness]
-            if (best := _choose(group, as_fit, load)) is not None:
+            best = _choose(group, as_fit, load)
+            if best is not None:
                 return Placed(group=group, process=best.process, why=f"{holder.process.name} cannot write to its disk")
         if not held_offer.prefer or held_offer.fail_back_seconds is None:
             return None
@@ -316,14 +341,14 @@ class Placer:
             member
             for member in able
             if _rank(member, held_offer) < _rank(holder, held_offer)
-            and 0 < _grade(member, group) >= mine
+            and 0 < _effective_fitness(member, group) >= holder_fitness
             and member.offers[group].prefer == held_offer.prefer  # by another list it might pass the group on, or back
         ]
         for member in sorted(ranked, key=lambda member: _rank(member, held_offer)):
             due = self._there_since[member.process.name, group] + held_offer.fail_back_seconds
             if now >= due:
                 return Placed(group=group, process=member.process, why="preferred")
-            self.look_at = min(self.look_at, due)
+            self.review_at = min(self.review_at, due)
         return None
 
     def _precedence(self, member: LiveMember) -> tuple[bool, int]:
@@ -334,7 +359,8 @@ class Placer:
     @staticmethod
     def _weight(live: Mapping[str, LiveMember], group: str) -> int:
         for member in live.values():
-            if (offer := member.offers.get(group)) is not None:
+            offer = member.offers.get(group)
+            if offer is not None:
                 return offer.weight
         return 1
 
@@ -366,19 +392,22 @@ def _offering(group: str, live: Iterable[LiveMember]) -> list[LiveMember]:
 
 
 def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | None:
-    """Return the best place for a group, the first of equally good ones; None if no member offers to hold it."""
-    best, lowest = None, None
+    """Return the best member for a group (the first, on a tie), or None if no member offers to hold it."""
+    best = None
+    lowest = None
     for member in live:
-        if (offer := member.offers.get(group)) is not None:
+        offer = member.offers.get(group)
+        if offer is not None:
             rank = _rank(member, offer) if offer.prefer else 0
             held = load.get(member.process.name, 0)
-            cost = member.failed_at, -_grade(member, group), member.is_overloaded, rank, held
+            cost = member.failed_at, -_effective_fitness(member, group), member.is_overloaded, rank, held
             if lowest is None or cost < lowest:
-                best, lowest = member, cost
+                best = member
+                lowest = cost
     return best
 
 
-def _grade(member: LiveMember, group: str) -> int:
+def _effective_fitness(member: LiveMember, group: str) -> int:
     """Return how much of a group a member would serve: from 0 for nothing to `WHOLE_FITNESS` for all."""
     return min(member.offers[group].fitness, WHOLE_FITNESS)
 
@@ -389,6 +418,6 @@ def _rank(member: LiveMember, held_offer: Offer) -> int:
 
 
 def split(placed: Sequence[Placed]) -> list[tuple[Placed, ...]]:
-    """Return decisions in parts that fit into one entry each; member by member, as neighbours are handled together."""
+    """Split decisions into chunks that fit into one entry each. Sort by member, because runs are cheaper to handle."""
     placed = sorted(placed, key=lambda it: it.process.name if it.process is not None else "")
     return [tuple(placed[start : start + GROUPS_PER_ENTRY]) for start in range(0, len(placed), GROUPS_PER_ENTRY)]

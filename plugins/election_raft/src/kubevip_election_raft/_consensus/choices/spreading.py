@@ -1,9 +1,9 @@
-"""Gives a member that holds few groups its share of the others' groups: one that came late, or was unwell.
+"""Rebalances groups to a member that holds few, for example because it joined late or was unfit.
 
-Without this the first machine of a cluster would keep all that was placed before the others came. A move is a short
-interruption for clients, so it needs a reason: a member gets groups only if it holds less than half of the average.
-It gets as much as the average, from members that hold more. A member that has had its share gets no more while it
-stays well: otherwise a few groups that come and go, such as those of one tenant, would move everybody else's.
+Without this, the first machine of a cluster would keep every group that was placed before the other machines joined. A
+move briefly interrupts clients, so a member gets groups only if it holds less than half the average. It is then filled
+up to the average, from members that hold more. This happens only once while the member stays healthy. Otherwise a few
+groups that come and go, such as those of one tenant, would keep moving all other groups.
 """
 
 from __future__ import annotations
@@ -16,30 +16,36 @@ from attrs import define, field
 
 from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
-from kubevip_election_raft._consensus.values.sizes import GROUPS_PER_PART, MOST_LOOKS, PART_SECONDS, PAUSE_SECONDS
+from kubevip_election_raft._consensus.values.sizes import (
+    BATCH_SECONDS,
+    GROUPS_PER_BATCH,
+    MAX_OFFERS_PER_STEP,
+    PAUSE_SECONDS,
+)
 
-#: A member that has been there for so long is likely to stay.
+#: A member gets groups only after it has been up for this long, because it is then likely to stay.
 SETTLED_SECONDS = 10.0
 
-#: From this average on, a member that has had its share gets more: it may have offered many new groups too late.
+#: From this average on, a member can get its share more than once, because it may have offered many new groups too
+#: late.
 HIGH_AVERAGE = 16
 
 
 @define(eq=False)
 class Spreader:
-    """Spreads groups for the time of one leadership. `look_at`: when to look again, although nothing happened."""
+    """Rebalances groups during one leadership. `review_at` is when to call `decide` again."""
 
-    look_at: float = -math.inf
+    review_at: float = -math.inf
     _here_since: dict[Process, float] = field(factory=dict[Process, float])
-    _had_share: set[Process] = field(factory=set[Process])  # the members that have been well since they had it
-    _had_turn: set[str] = field(factory=set[str])  # the members that had their turn in this round
+    _had_share: set[Process] = field(factory=set[Process])  # members that got their share, and have stayed healthy
+    _considered: set[str] = field(factory=set[str])  # the members that were considered in this round
     _unfinished: str = ""  # the member that has got only a part of its share
 
     def decide(self, placer: Placer, live: Mapping[str, LiveMember], now: float) -> tuple[Placed, ...]:
         """Return the moves to the next members that hold little; nothing if it is too early, or none holds little."""
-        if now < self.look_at:
+        if now < self.review_at:
             return ()
-        self.look_at = now + PAUSE_SECONDS
+        self.review_at = now + PAUSE_SECONDS
         able = {name: member for name, member in live.items() if member.offers and not member.is_leaving}
         self._here_since = {member.process: self._here_since.get(member.process, now) for member in able.values()}
         load = placer.load(live)
@@ -58,20 +64,23 @@ class Spreader:
             and not member.is_overloaded
             and self._is_settled(member, now)
         ]
-        left, share, looks = [name for name in needy if name not in self._had_turn], dict[str, Placed](), 0
+        left = [name for name in needy if name not in self._considered]
+        share = dict[str, Placed]()
+        inspected = 0
         if needy and not left:  # they do not offer to hold the others' groups
-            self._had_turn.clear()
-            self.look_at = now + SETTLED_SECONDS / 2
+            self._considered.clear()
+            self.review_at = now + SETTLED_SECONDS / 2
         self._unfinished = ""
         for name in left:
-            if looks >= MOST_LOOKS:
+            if inspected >= MAX_OFFERS_PER_STEP:
                 break
             _add_share(share, able[name], live, placer, load, average)
-            if len(share) == GROUPS_PER_PART:
-                self._unfinished, self.look_at = name, now + PART_SECONDS
+            if len(share) == GROUPS_PER_BATCH:
+                self._unfinished = name
+                self.review_at = now + BATCH_SECONDS
                 break
-            self._had_turn.add(name)
-            looks += len(able[name].offers)
+            self._considered.add(name)
+            inspected += len(able[name].offers)
         return tuple(share.values())
 
     def _is_settled(self, member: LiveMember, now: float) -> bool:
@@ -109,5 +118,5 @@ def _add_share(
         load[holder] -= offer.weight
         load[name] += offer.weight
         moves[group] = Placed(group=group, process=member.process, why=f"{name} held less than others")
-        if len(moves) == GROUPS_PER_PART:
+        if len(moves) == GROUPS_PER_BATCH:
             return

@@ -1,4 +1,4 @@
-"""Decides whether parents or their subgroups are placed. Safety does not depend on that, but on the voters.
+"""Decides whether parent groups or their subgroups are placed. Safety depends on the voters, not on this choice.
 
 A member offers the parent of its subgroups, too. The leader places the parents while any member offers a parent without
 subgroups, and the subgroups otherwise. It places the new groups before it removes the old ones, so the next holders
@@ -23,9 +23,11 @@ def add_parents(offers: Iterable[Offer], *, may_split: bool) -> list[Offer]:
 
     :param may_split: whether all voters know subgroups. If not, the subgroups are left out.
     """
-    offers, fitness = tuple(offers), defaultdict[str, list[int]](list)
+    offers = tuple(offers)
+    fitness = defaultdict[str, list[int]](list)
     for offer in offers:
-        if parent := parent_of(offer.group):
+        parent = parent_of(offer.group)
+        if parent:
             fitness[parent].append(offer.fitness)
     kept = [it for it in offers if it.group not in fitness and (may_split or not parent_of(it.group))]
     return kept + [Offer(group=parent, fitness=math.ceil(sum(each) / len(each))) for parent, each in fitness.items()]

@@ -1,4 +1,4 @@
-"""Notices, as leader, a group that is placed on a live member which does not get its lease, whatever the cause.
+"""Detects, on the leader, a group that is placed on a live member but gets no lease, whatever the cause.
 
 Such a group goes to another member, and the member that failed is on probation: it gets a group only if no other member
 can take it, or if an operator moves one there. Each failed attempt is an outage, so the probation doubles when the
@@ -14,12 +14,13 @@ from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import Placement, Process
 
-#: The leader looks at all groups so often.
+#: The interval at which the leader checks all groups.
 REVIEW_SECONDS = 1.0
 
-#: A group moves when every review has found it without a lease for so long, and for at least so many promises.
-PATIENCE_SECONDS = 2.0
-PATIENCE_PROMISES = 2
+#: A group moves when every review has found it without a lease for this long, and for at least TIMEOUT_PROMISES
+#: promises.
+TIMEOUT_SECONDS = 2.0
+TIMEOUT_PROMISES = 2
 
 SHORTEST_PROBATION_SECONDS = 10.0
 LONGEST_PROBATION_SECONDS = 600.0
@@ -39,7 +40,7 @@ class Probation:
 
 
 class Watchdog:
-    """Follows the groups without a lease, for the time of one leadership.
+    """Tracks the groups that have no lease, during one leadership.
 
     `overdue` has the groups that must move, each with the placement that failed.
     """
@@ -52,11 +53,11 @@ class Watchdog:
         self._probations: dict[Process, Probation] = {}  # with those that have ended lately
 
     def review(self, unserved: Mapping[str, Placement], promise_seconds: float, now: float) -> bool:
-        """Note the groups that have no lease now; return whether the leader has to place groups again."""
+        """Record the groups that have no lease now; return whether the leader has to place groups again."""
         self.review_at = now + REVIEW_SECONDS
         self._since = {key: self._since.get(key, now) for key in unserved.items()}
-        patience = max(PATIENCE_SECONDS, PATIENCE_PROMISES * promise_seconds)
-        self.overdue = dict(key for key, since in self._since.items() if now >= since + patience)
+        timeout = max(TIMEOUT_SECONDS, TIMEOUT_PROMISES * promise_seconds)
+        self.overdue = dict(key for key, since in self._since.items() if now >= since + timeout)
         self._probations = {
             process: it for process, it in self._probations.items() if now < it.ends_at + LONGEST_PROBATION_SECONDS
         }

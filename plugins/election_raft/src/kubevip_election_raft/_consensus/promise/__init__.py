@@ -1,1 +1,1 @@
-"""The promise rule: at most one process holds a group at any instant. Safety rests on this room alone."""
+"""The promise rule: at most one process holds a group at any instant. Safety depends on this package alone."""

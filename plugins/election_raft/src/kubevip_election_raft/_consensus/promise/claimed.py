@@ -1,4 +1,4 @@
-"""The values that `holder_side` keeps of the groups that it holds or asks for, and of each voter."""
+"""The records that `holder_side` keeps about the groups that it holds or requests, and about each voter."""
 
 from __future__ import annotations
 
@@ -9,23 +9,24 @@ from itertools import groupby
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.messages import Claim, Grant
-from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeover
+from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
 
 
 @define(kw_only=True, eq=False)
-class Lot:
-    """Groups that this process holds or asks for, and that have fared alike since one decision placed them here.
+class ClaimSet:
+    """Groups that one log entry placed on this process, and that have been in the same state ever since.
 
-    `first_round`: the first round that asked for the lot; answers to earlier rounds do not count for it. `promised`: by
-    voter, until when it has promised the lot, as far as its newest answer does not say it. `tenure` is 0 while not
-    held. `was_held`: its addresses may be up, until the owner releases it. `is_leaving`: another process is to hold it;
-    this one asks for it no more, and withdraws its addresses. `kept_until`: the end of the lease that was held when the
-    list of voters changed.
+    - `first_round`: the first round that requested the set. Responses to earlier rounds do not count for it.
+    - `promised`: for each voter, the end of a promise that the voter's newest response does not cover.
+    - `tenure`: 0 while the set is not held.
+    - `was_held`: the addresses may be up, until the caller releases the set.
+    - `is_leaving`: the set was placed elsewhere. This process stops requesting it, and withdraws the addresses.
+    - `kept_until`: the end of the lease that the set had when the list of voters changed.
     """
 
     claims: dict[str, Claim]  # by group
     grant: Grant
-    takeover: Takeover
+    failover: Failover
     is_committed: bool
     first_round: float
     promised: dict[str, float] = field(factory=dict[str, float])
@@ -35,49 +36,59 @@ class Lot:
     kept_until: float = -math.inf
 
 
-class Lots:
-    """All lots of a holder. The lots in `apart` are judged one by one; the others share one lease, or leave."""
+class ClaimSets:
+    """All claim sets of a holder.
+
+    The sets in `separate` are evaluated individually. All other sets share one lease, or are leaving.
+    """
 
     def __init__(self) -> None:
-        self.by_group: dict[str, Lot] = {}
-        self.apart: dict[Lot, None] = {}
+        self.by_group: dict[str, ClaimSet] = {}
+        self.separate: dict[ClaimSet, None] = {}
 
-    def list_all(self) -> list[Lot]:
-        """Return each lot once."""
+    def list_all(self) -> list[ClaimSet]:
+        """Return each claim set once."""
         return [*dict.fromkeys(self.by_group.values())]
 
-    def add(self, lot: Lot) -> None:
-        """Add a lot of groups that are in no other one."""
-        self.by_group |= dict.fromkeys(lot.claims, lot)
-        self.apart[lot] = None
+    def add(self, claim_set: ClaimSet) -> None:
+        """Add a claim set. Its groups must not be in any other set."""
+        self.by_group |= dict.fromkeys(claim_set.claims, claim_set)
+        self.separate[claim_set] = None
 
-    def remove(self, lot: Lot) -> None:
-        """Forget a lot with all its groups."""
-        for group in lot.claims:
+    def remove(self, claim_set: ClaimSet) -> None:
+        """Forget a claim set with all its groups."""
+        for group in claim_set.claims:
             del self.by_group[group]
-        self.apart.pop(lot, None)
+        self.separate.pop(claim_set, None)
 
-    def select(self, groups: Iterable[str]) -> list[Lot]:
-        """Return lots that consist of exactly the claimed ones of `groups`; a lot with others, too, is split."""
-        parts: dict[Lot, dict[str, None]] = {}
-        for lot, run in groupby(groups, self.by_group.get):
-            if lot is not None:
-                parts.setdefault(lot, {}).update(dict.fromkeys(run))
-        return [lot if len(part) == len(lot.claims) else self._split(lot, part) for lot, part in parts.items()]
+    def select(self, groups: Iterable[str]) -> list[ClaimSet]:
+        """Return claim sets that contain exactly those `groups` that are claimed. Split sets where necessary."""
+        parts: dict[ClaimSet, dict[str, None]] = {}
+        for claim_set, run in groupby(groups, self.by_group.get):
+            if claim_set is not None:
+                parts.setdefault(claim_set, {}).update(dict.fromkeys(run))
+        return [
+            claim_set if len(part) == len(claim_set.claims) else self._split(claim_set, part)
+            for claim_set, part in parts.items()
+        ]
 
-    def set_all_apart(self) -> None:
-        """Set every lot apart, so that each is judged by itself."""
-        self.apart |= dict.fromkeys(self.by_group.values())
+    def separate_all(self) -> None:
+        """Mark every claim set for individual evaluation."""
+        self.separate |= dict.fromkeys(self.by_group.values())
 
-    def _split(self, lot: Lot, groups: Iterable[str]) -> Lot:
-        new = evolve(lot, claims={group: lot.claims.pop(group) for group in groups}, promised=dict(lot.promised))
+    def _split(self, claim_set: ClaimSet, groups: Iterable[str]) -> ClaimSet:
+        new = evolve(
+            claim_set,
+            claims={group: claim_set.claims.pop(group) for group in groups},
+            promised=dict(claim_set.promised),
+        )
         self.add(new)
         return new
 
 
 @frozen
-class Answer:
-    """The newest answer of a voter: to which round, until when it has promised, and which groups it refused."""
+class VoterReply:
+    """The newest response of a voter: its round, the end of its promise, and the groups that it refused."""
 
     round: int
     until: float
@@ -85,16 +96,22 @@ class Answer:
 
 
 def describe_holdings(
-    lot: Lot, until: float, shown: Mapping[str, Holding], lease: Lease | None = None
+    claim_set: ClaimSet, until: float, shown: Mapping[str, Holding], lease: Lease | None = None
 ) -> dict[str, Holding]:
-    """Return one holding for all groups of a lot; nothing if `shown` has the same already.
+    """Return the holding for each group of a claim set, or nothing if `shown` is already up to date.
 
-    :param lease: the lease that the lot shares with others; None: it has its own, until `until`.
+    :param lease: the shared lease, or None if the set has its own lease, which ends at `until`.
     """
-    before = shown.get(next(iter(lot.claims)))
-    if before is not None and (lot.grant, lot.tenure, lot.takeover) == (before.grant, before.tenure, before.takeover):
+    before = shown.get(next(iter(claim_set.claims)))
+    if before is not None and (claim_set.grant, claim_set.tenure, claim_set.failover) == (
+        before.grant,
+        before.tenure,
+        before.failover,
+    ):
         is_same = before.until == until and not before.lease.is_shared if lease is None else before.lease is lease
         if is_same:
             return {}
-    holding = Holding(grant=lot.grant, lease=lease or Lease(until=until), tenure=lot.tenure, takeover=lot.takeover)
-    return dict.fromkeys(lot.claims, holding)
+    holding = Holding(
+        grant=claim_set.grant, lease=lease or Lease(until=until), tenure=claim_set.tenure, failover=claim_set.failover
+    )
+    return dict.fromkeys(claim_set.claims, holding)

@@ -1,18 +1,19 @@
-"""The promise rule, the holder's side: the groups that this process holds or is to hold, and the promises to it.
+"""The holder's side of the promise rule: requests promises for groups, and computes the leases that result.
 
-A majority of the voters must have promised. A voter counts the length of a promise from receipt; the holder counts
-length / 1.2 from *before* it sent, so it is over here before it is over there although clocks may run at rates 8.3 %
-off on each side. An answer names its round; the time of its receipt is never used.
+A process holds a group while a majority of the voters has promised the group to it. A voter counts the length of a
+promise from the receipt of the request. The holder counts length / 1.2 from *before* it sent the request. So the lease
+ends before the promise does, even if each clock runs 8.3 % off. A response names the round of its request, and the
+holder never uses the time at which a response arrives.
 
-One request a heartbeat goes to every voter, for all groups together. It does not matter who leads. An answer counts for
-all claims but the refused ones, so all groups without a refusal share one lease: its renewal costs the same for one
-group and for thousands. Groups that change together are a `Lot`, and are judged once.
+With each heartbeat the holder sends every voter one request for all groups, no matter which member leads. A response
+covers all claims except the refused ones. So all groups without a refusal share one lease, and renewing thousands of
+groups costs as much as renewing one. Groups that change together form a `ClaimSet`, which is evaluated once.
 
-The voters are the members that are *agreed* on, as this process knows them, and a voter whose log names newer ones does
-not count before these are agreed on here as well. So the lists of any two holders are neighbours, whose majorities
-share a voter. Before the list after the next one is appended, all promises to a holder that does not know the next one
-are over; a majority has the next list in its log, and its promises no longer count for that holder. An appended list
-that is not agreed on may be no neighbour of the list that the others agree on meanwhile.
+The holder counts only the voters of the newest list that it knows to be *committed*. If a voter's log has a newer list,
+its promise does not count until the holder knows that list as committed, too. So any two holders use the same list or
+consecutive lists, and the majorities of such lists share a voter. A holder that is one list behind loses all its
+promises before a further list is appended, because a majority already has the next list in its log. An uncommitted list
+gives no such guarantee, because the other members may commit a different list instead.
 """
 
 from __future__ import annotations
@@ -24,27 +25,29 @@ from itertools import groupby
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.promise.claimed import Answer, Lot, Lots, describe_holdings
+from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, VoterReply, describe_holdings
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
-from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeover
+from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
 from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
 from kubevip_election_raft._consensus.values.subgroups import SEPARATOR
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
-#: A request names the groups that have had no lease for so long.
+#: A request reports the groups that have had no lease for this long.
 UNHELD_SECONDS = 1.0
 
 
 class Holder:
-    """The groups that one process holds or asks for."""
+    """Tracks the groups that one process holds or requests, and the promises that it has received for them."""
 
     def __init__(self, process: Process, timing: Timing) -> None:
-        self._process, self._timing, self.least_seconds = process, timing, 0.0
-        self._lots = Lots()
-        self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together anew
+        self._process = process
+        self._timing = timing
+        self.min_promise_seconds = 0.0
+        self._claim_sets = ClaimSets()
+        self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together again
         self._asked: dict[int, tuple[float, float]] = {}  # by round: time before it was sent, and the end of its lease
-        self._answers: dict[str, Answer] = {}  # by voter
+        self._answers: dict[str, VoterReply] = {}  # by voter
         self.round = self._tenures = 0
         self.released: dict[str, Grant] = {}
         """By group, the newest grant under which it was given back."""
@@ -52,8 +55,11 @@ class Holder:
         self._voters: frozenset[str] = frozenset()
         self._members_index = 0  # of the entry that set the voters
         self._ahead: dict[str, PromiseResponse] = {}  # by voter, its newest answer that names newer members
-        self._lease = Lease(until=-math.inf, is_shared=True)  # of all groups that are held and not apart
-        self._first_end, self._last_end = math.inf, -math.inf  # of the held lots that are apart
+        # shared by all held groups that are not in `ClaimSets.separate`
+        self._lease = Lease(until=-math.inf, is_shared=True)
+        # The earliest and the latest end of a lease among the separate claim sets.
+        self._first_end = math.inf
+        self._last_end = -math.inf
         self._is_lease_used = False
         self._dropped: list[str] = []  # the groups that were given up since the last update
         self._is_batch = False
@@ -77,121 +83,140 @@ class Holder:
         self._update_holdings(now)
 
     def set_voters(self, voters: Collection[str], members_index: int, now: float) -> None:
-        """Count the promises of `voters` from now on; `members_index` is that of the agreed entry that set them.
+        """Count the promises of `voters` from now on. `members_index` is the committed entry that set them.
 
-        A held group stays held to the end of its lease. It was promised by a majority of the voters of before, and that
-        shares one with every majority of now (Raft thesis 4.1); the voters do not change again before it is over.
+        A held group stays held until its lease ends. That is safe because a majority of the previous voters promised
+        the group, and that majority overlaps every majority of the new voters (Raft thesis 4.1). The voters do not
+        change again before the lease has ended.
         """
-        for lot in self._lots.list_all():
-            lot.kept_until = self._until(lot)
-        self._lots.set_all_apart()
-        self._voters, self._members_index = frozenset(voters), members_index
+        for claim_set in self._claim_sets.list_all():
+            claim_set.kept_until = self._until(claim_set)
+        self._claim_sets.separate_all()
+        self._voters = frozenset(voters)
+        self._members_index = members_index
         self._quorum = len(self._voters) // 2 + 1
-        ahead, self._ahead = self._ahead, {}
+        ahead = self._ahead
+        self._ahead = {}
         with self.batch(now):
             for voter, response in ahead.items():
                 self.answer(voter, response, now)
 
     def forget_voter(self, voter: str) -> None:
         """Forget the promises of a voter whose name belongs to another disk now. Call `set_voters` right afterwards."""
-        for lot in self._lots.list_all():
-            lot.kept_until = self._until(lot)
-            lot.promised.pop(voter, None)
+        for claim_set in self._claim_sets.list_all():
+            claim_set.kept_until = self._until(claim_set)
+            claim_set.promised.pop(voter, None)
         self._answers.pop(voter, None)
         self._ahead.pop(voter, None)
 
     def place(
-        self, groups: Collection[str], grant: Grant, takeover: Takeover, *, is_committed: bool, now: float
+        self, groups: Collection[str], grant: Grant, failover: Failover, *, is_committed: bool, now: float
     ) -> None:
-        """Ask for `groups` from now on. They are held only when the decision is committed, which may come later."""
+        """Start to request promises for `groups`. The groups are held only after the placement is committed."""
         runs = groupby(groups, self.released.get)
         groups = [group for released, run in runs if released is None or released < grant for group in run]
-        for lot in self._lots.select(groups) if is_committed else ():  # a holding goes on until the decision is certain
-            if lot.grant == grant:
-                lot.is_committed = True
-            elif not lot.is_leaving:  # else the addresses have to go first; the decision is applied again then
-                lot.promised, lot.first_round = self._promised(lot), self.round + 1  # to the same process: it goes on
-                lot.claims, lot.grant, lot.takeover, lot.is_committed = (
-                    _claim_all(lot.claims, grant),
-                    grant,
-                    takeover,
-                    True,
+        for claim_set in (
+            self._claim_sets.select(groups) if is_committed else ()
+        ):  # an existing holding changes only when the placement is committed
+            if claim_set.grant == grant:
+                claim_set.is_committed = True
+            elif not claim_set.is_leaving:  # otherwise `Leases.release` applies the placement again later
+                # The group was placed on this process again, so the holding continues under the new grant.
+                claim_set.promised = self._promised(claim_set)
+                claim_set.first_round = self.round + 1
+                claim_set.claims = _claim_all(claim_set.claims, grant)
+                claim_set.grant = grant
+                claim_set.failover = failover
+                claim_set.is_committed = True
+                self._claim_sets.separate[claim_set] = None
+                self._claims = None
+                self.beat_at = now
+        new = _claim_all([group for group in groups if group not in self._claim_sets.by_group], grant)
+        if new:
+            self._claim_sets.add(
+                ClaimSet(
+                    claims=new, grant=grant, failover=failover, is_committed=is_committed, first_round=self.round + 1
                 )
-                self._lots.apart[lot], self._claims, self.beat_at = None, None, now
-        if new := _claim_all([group for group in groups if group not in self._lots.by_group], grant):
-            self._lots.add(
-                Lot(claims=new, grant=grant, takeover=takeover, is_committed=is_committed, first_round=self.round + 1)
             )
-            self._claims, self.beat_at = None, now
+            self._claims = None
+            self.beat_at = now
         self._update_holdings(now)
 
     def withdraw(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
-        """Stop asking for `groups`, as is agreed; return the claims to release at once, which were never held.
+        """Stop requesting `groups`, because a committed entry has placed them elsewhere.
 
-        It goes on asking for a placement that this leader has decided since, and that is not agreed yet.
+        Return the claims that were never held, which the caller can release at once. An uncommitted claim is kept,
+        because this member, as leader, has placed that group here again.
         """
         unused: list[str] = []
-        for lot in self._lots.select(groups):
-            if lot.is_committed and not lot.was_held:
-                unused += lot.claims
-            elif lot.is_committed and not lot.is_leaving:
-                lot.promised, lot.first_round, lot.is_leaving = self._promised(lot), math.inf, True
-                self._lots.apart[lot], self._claims = None, None
+        for claim_set in self._claim_sets.select(groups):
+            if claim_set.is_committed and not claim_set.was_held:
+                unused += claim_set.claims
+            elif claim_set.is_committed and not claim_set.is_leaving:
+                claim_set.promised = self._promised(claim_set)
+                claim_set.first_round = math.inf
+                claim_set.is_leaving = True
+                self._claim_sets.separate[claim_set] = None
+                self._claims = None
         return self.release(unused, now)
 
     def release(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
-        """Return the claims to release, now that their addresses are withdrawn."""
+        """Give up `groups`, whose addresses are withdrawn, and return the claims to release at the voters."""
         claims: list[Claim] = []
-        for lot in self._lots.select(groups):
-            self._remove(lot)
-            self.released |= dict.fromkeys(lot.claims, lot.grant)
-            claims += lot.claims.values()
+        for claim_set in self._claim_sets.select(groups):
+            self._remove(claim_set)
+            self.released |= dict.fromkeys(claim_set.claims, claim_set.grant)
+            claims += claim_set.claims.values()
         self._update_holdings(now)
         return tuple(claims)
 
     def forget_uncommitted(self, now: float) -> None:
-        """Ask no more for placements that may never be committed. They are not released: they may yet be committed."""
-        for lot in [lot for lot in self._lots.apart if not lot.is_committed]:
-            self._remove(lot)
+        """Stop requesting uncommitted placements. Do not release them, because they may still be committed."""
+        for claim_set in [claim_set for claim_set in self._claim_sets.separate if not claim_set.is_committed]:
+            self._remove(claim_set)
         self._update_holdings(now)
 
     def ask_for_at_least(self, seconds: float, now: float) -> None:
-        """Ask for promises of at least so many seconds; shorter promises count no more."""
+        """Request promises of at least `seconds`. If that is longer than before, end the current holdings."""
         is_longer = seconds > self.promise_seconds
-        self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
-        if is_longer and self._lots.by_group:
+        self.min_promise_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
+        if is_longer and self._claim_sets.by_group:
             self.end_all(now)
             self.beat_at = now
         self._shorten()
 
     def lengthen(self, seconds: float, now: float) -> None:
-        """Ask for promises of at least so many seconds; earlier promises run on."""
-        self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
-        self.beat_at = min(self.beat_at, now) if self._lots.by_group else self.beat_at
+        """Request promises of at least `seconds`, and keep the current holdings."""
+        self.min_promise_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
+        self.beat_at = min(self.beat_at, now) if self._claim_sets.by_group else self.beat_at
         self._shorten()
 
     def resume(self, round_: int, released: Mapping[str, Grant], seconds: float) -> None:
-        """Go on after the rounds of the version before, and ask for nothing that it gave back.
+        """Continue after an upgrade: take over the round number and the released grants of the previous version.
 
-        :param seconds: how long promises are to be at least, for now: a leader that has not heard this member for so
-            long would take it for dead.
+        :param seconds: the minimum length of promises for now. The leader considers this member dead only after that
+            much silence.
         """
-        self.round, self.released, self.least_seconds = round_, dict(released), seconds
+        self.round = round_
+        self.released = dict(released)
+        self.min_promise_seconds = seconds
 
     def note_all_held(self) -> None:
-        """Note that addresses may be up under every claim: the previous version may have held it."""
-        for lot in self._lots.list_all():
-            lot.was_held, lot.takeover = True, evolve(lot.takeover, why="upgraded")
+        """Mark every claim as held, because the previous version may have assigned its addresses."""
+        for claim_set in self._claim_sets.list_all():
+            claim_set.failover = evolve(claim_set.failover, why="upgraded")
+            claim_set.was_held = True
 
     def set_timing(self, timing: Timing) -> None:
-        """Ask for promises of another length from now on; earlier promises run on."""
+        """Request promises of another length from now on. Earlier promises stay valid."""
         self._timing = timing
         self._shorten()
 
     def _shorten(self) -> None:
-        """Count no promise for more than is asked for now.
+        """Limit all received promises to the length that is requested now.
 
-        So the promises of a later round never end before those of an earlier one: `_update_groups_apart` relies on it.
+        This guarantees that the promises of a later round never end before those of an earlier round.
+        `_update_separate_sets` relies on that.
         """
         self._asked = {round_: (at, min(until, at + self._span)) for round_, (at, until) in self._asked.items()}
         self._answers = {
@@ -200,24 +225,25 @@ class Holder:
         }
 
     def end_all(self, now: float) -> None:
-        """End all holdings now: their addresses may have answered without being watched."""
-        for lot in self._lots.list_all():
-            lot.promised.clear()
-            lot.tenure, lot.kept_until = 0, -math.inf
+        """End all holdings now, and discard all promises, because the addresses may have been up unsupervised."""
+        for claim_set in self._claim_sets.list_all():
+            claim_set.promised.clear()
+            claim_set.tenure = 0
+            claim_set.kept_until = -math.inf
         self._asked.clear()
         self._answers.clear()
-        self._lots.set_all_apart()
+        self._claim_sets.separate_all()
         self._update_holdings(now)
 
     def is_spent(self, group: str, grant: Grant) -> bool:
-        """Return whether `group` was given back under `grant`, or a newer one."""
+        """Return whether this process has released `group` under `grant` or a newer grant."""
         return group in self.released and grant <= self.released[group]
 
-    def note_let_go(self, groups: Iterable[str], now: float) -> None:
-        """Note that the holder before let go of `groups` now; for people."""
-        for lot in self._lots.select(groups):
-            if lot.tenure == 0:
-                lot.takeover = evolve(lot.takeover, silent_since=now)
+    def note_previous_release(self, groups: Iterable[str], now: float) -> None:
+        """Record that the previous holder released `groups` now. The time is used only in reports."""
+        for claim_set in self._claim_sets.select(groups):
+            if claim_set.tenure == 0:
+                claim_set.failover = evolve(claim_set.failover, silent_since=now)
 
     # Asking
 
@@ -225,8 +251,10 @@ class Holder:
     def claims(self) -> tuple[Claim, ...]:
         """The claims to ask for; the same object as long as they are the same."""
         if self._claims is None:
-            lots = self._lots.by_group
-            self._claims = tuple([lot.claims[group] for group, lot in lots.items() if not lot.is_leaving])
+            claim_sets = self._claim_sets.by_group
+            self._claims = tuple(
+                [claim_set.claims[group] for group, claim_set in claim_sets.items() if not claim_set.is_leaving]
+            )
         return self._claims
 
     @property
@@ -235,7 +263,7 @@ class Holder:
         return any(SEPARATOR in claim.group for claim in self.claims)
 
     def ask(self, now: float) -> PromiseRequest | None:
-        """Return the request of a new round; None without anything to ask for. Nothing of it was sent before `now`."""
+        """Start a round and return its request, or None if there are no claims. Do not send it before `now`."""
         claims = self.claims
         if not claims:
             self.beat_at = math.inf
@@ -250,73 +278,83 @@ class Holder:
         unheld = self.list_unheld(now)
         return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims, unheld=unheld)
 
-    def ask_for_nothing(self) -> PromiseRequest:
+    def make_probe_request(self) -> PromiseRequest:
         """Return a request that only tests the voters. Its answers count for no lease, and shorten no promise."""
         self.round += 1
         return PromiseRequest(round=self.round, seconds=0.0, claims=())
 
     def list_unheld(self, now: float) -> tuple[str, ...]:
         """Return the groups that have waited for a lease for longer than a failover takes."""
-        waiting = [lot for lot in self._lots.apart if not lot.tenure and now > lot.takeover.stood_at + UNHELD_SECONDS]
-        return tuple([group for lot in waiting for group in lot.claims])
+        waiting = [
+            claim_set
+            for claim_set in self._claim_sets.separate
+            if not claim_set.tenure and now > claim_set.failover.stood_at + UNHELD_SECONDS
+        ]
+        return tuple([group for claim_set in waiting for group in claim_set.claims])
 
     def answer(self, voter: str, response: PromiseResponse, now: float) -> None:
-        """Count a voter's answer, if it is for a recent round of this process.
+        """Count a voter's response, if it belongs to a recent round of this process.
 
-        A refusal takes nothing back: earlier promises still run. An answer of a voter that knows newer members than are
-        agreed on here waits until these are: the answer often comes first.
+        A refusal does not cancel earlier promises. If the voter knows a newer list of members, the response is kept
+        until that list is committed here, because the response often arrives before the commit.
         """
         if not response.is_for(self._process) or response.round not in self._asked:
             return
         if response.members_index > self._members_index:
             self._ahead[voter] = response
             return
-        (_, until), newest = self._asked[response.round], self._answers.get(voter)
+        (_, until) = self._asked[response.round]
+        newest = self._answers.get(voter)
         if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
-            return  # as if it were lost: the refused groups would get a lease of their own at each heartbeat
+            return  # ignore it, or each refused group would need its own lease at every heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
-        if newest is not None and response.round < newest.round:  # late: it counts only for groups refused since
+        # out of order: it counts only for groups refused since
+        if newest is not None and response.round < newest.round:
             self._count_late(voter, response.round, until, newest.refused - refused)
         else:
             if refused or (newest is not None and newest.refused):
                 self._keep_promises(voter, refused)
                 self._keep_promises(voter, newest.refused if newest is not None else ())
-            self._answers[voter] = Answer(response.round, until, refused)
+            self._answers[voter] = VoterReply(response.round, until, refused)
         self._update_holdings(now)
 
     def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
-        """Set refused groups apart, with the promises that `voter` has given for them so far."""
-        for lot in self._lots.select(sorted(groups)):
-            if (until := self._promised_until(lot, voter)) > -math.inf:
-                lot.promised[voter] = until
-            self._lots.apart[lot] = None
+        """Separate the refused groups from the shared lease, and keep the promises that `voter` gave for them."""
+        for claim_set in self._claim_sets.select(sorted(groups)):
+            until = self._promised_until(claim_set, voter)
+            if until > -math.inf:
+                claim_set.promised[voter] = until
+            self._claim_sets.separate[claim_set] = None
 
     def _can_do_without(self, voter: str, round_: int) -> bool:
-        """Return whether a majority without that peer promised all groups, in this round or the one before."""
+        """Return whether a majority without `voter` has promised all groups, in this round or the previous one."""
         others = (answer for name, answer in self._answers.items() if name != voter and name in self._voters)
         willing = sum(not answer.refused and answer.round >= round_ - 1 for answer in others)
         return voter != self._process.name and willing >= self._quorum
 
     def _count_late(self, voter: str, round_: int, until: float, groups: Collection[str]) -> None:
-        for lot in self._lots.select(sorted(groups)):
-            if lot.first_round <= round_:
-                lot.promised[voter] = max(until, lot.promised.get(voter, -math.inf))
+        for claim_set in self._claim_sets.select(sorted(groups)):
+            if claim_set.first_round <= round_:
+                claim_set.promised[voter] = max(until, claim_set.promised.get(voter, -math.inf))
 
     def notice(self, now: float) -> None:
-        """End expired holdings before anything else, however long the process did not run."""
+        """End the holdings that have expired.
+
+        Call this first in every step, because the process may have been paused.
+        """
         if self._first_end <= now or (self._is_lease_used and self._lease.until <= now):
             self._update_holdings(now)
 
     @property
     def promise_seconds(self) -> float:
         """The length of the promises that this process asks for."""
-        return max(self._timing.promise_seconds, self.least_seconds)
+        return max(self._timing.promise_seconds, self.min_promise_seconds)
 
     # Held groups
 
     @property
     def until(self) -> float:
-        """The end of the lease that `holdings` share; where they share none, that of the last one of them."""
+        """The end of the lease that `holdings` share. If they share none, the end of the last individual lease."""
         return self._lease.until if self._is_lease_used else self._last_end
 
     def find_request_time(self, until: float) -> float | None:
@@ -330,102 +368,110 @@ class Holder:
     def _span(self) -> float:
         return self.promise_seconds / CLOCK_RATIO
 
-    def _promised_until(self, lot: Lot, voter: str) -> float:
-        """Return until when `voter` has promised all groups of a lot."""
-        before, newest = lot.promised.get(voter, -math.inf), self._answers.get(voter)
-        if newest is None or newest.round < lot.first_round or not newest.refused.isdisjoint(lot.claims):
+    def _promised_until(self, claim_set: ClaimSet, voter: str) -> float:
+        """Return until when `voter` has promised all groups of a claim set."""
+        before = claim_set.promised.get(voter, -math.inf)
+        newest = self._answers.get(voter)
+        if newest is None or newest.round < claim_set.first_round or not newest.refused.isdisjoint(claim_set.claims):
             return before
         return max(before, newest.until)
 
-    def _promised(self, lot: Lot) -> dict[str, float]:
-        """Return, by voter, until when all groups of a lot are promised."""
-        return {voter: self._promised_until(lot, voter) for voter in (*lot.promised, *self._answers)}
+    def _promised(self, claim_set: ClaimSet) -> dict[str, float]:
+        """Return, for each voter, until when it has promised all groups of a claim set."""
+        return {voter: self._promised_until(claim_set, voter) for voter in (*claim_set.promised, *self._answers)}
 
-    def _until(self, lot: Lot) -> float:
-        """Return the time before which no other process can hold a lot; minus infinity before a majority promised."""
-        return max(self._end([self._promised_until(lot, voter) for voter in self._voters]), lot.kept_until)
+    def _until(self, claim_set: ClaimSet) -> float:
+        """Return when the lease of a claim set ends; minus infinity if no majority has promised it yet."""
+        return max(self._end([self._promised_until(claim_set, voter) for voter in self._voters]), claim_set.kept_until)
 
     def _end(self, ends: list[float]) -> float:
-        """Return when a lease ends that voters have promised until these times."""
+        """Return until when a majority has promised, given the end of each voter's promise."""
         if len(ends) < self._quorum:
             return -math.inf
         ends.sort(reverse=True)
         return ends[self._quorum - 1]
 
     def _update_holdings(self, now: float) -> None:
-        """Work out anew which groups are held."""
+        """Recompute which groups are held."""
         if self._is_batch:
             return
         ends = [answer.until for voter, answer in self._answers.items() if voter in self._voters]
-        until, lease = self._end(ends), self._lease
+        until = self._end(ends)
+        lease = self._lease
         if min(until, lease.until) <= now:  # it ran out, or there was none: the next lease is a new one
             self._lease = Lease(until=until, is_shared=True)
             if self._is_lease_used:
-                self._lots.set_all_apart()
+                self._claim_sets.separate_all()
         elif until != lease.until:
             lease.until = until
-        if self._lots.apart or self._dropped:
-            self._update_groups_apart(now)
+        if self._claim_sets.separate or self._dropped:
+            self._update_separate_sets(now)
 
-    def _update_groups_apart(self, now: float) -> None:
-        """Work out anew which lots that are apart are held, and let them share the lease where they can.
+    def _update_separate_sets(self, now: float) -> None:
+        """Recompute which separate claim sets are held, and let them share the common lease if possible.
 
-        A lot can share it once a majority has promised the lot since its first round, if no voter refuses it.
+        A claim set can share the lease once a majority has promised it since its first round, and no voter refuses it.
         """
         answers = [answer for voter, answer in self._answers.items() if voter in self._voters]
         rounds = sorted([answer.round for answer in answers], reverse=True)
         common_round = rounds[self._quorum - 1] if len(rounds) >= self._quorum else -1
         refused = frozenset[str]().union(*[answer.refused for answer in answers if answer.until > now])
-        holdings, leaving, lease = dict(self.holdings), dict(self.leaving), self._lease
-        apart, ends = dict[Lot, None](), list[float]()
+        holdings = dict(self.holdings)
+        leaving = dict(self.leaving)
+        lease = self._lease
+        separate = dict[ClaimSet, None]()
+        ends = list[float]()
         _discard(holdings, self._dropped)
         _discard(leaving, self._dropped)
         self._dropped.clear()
-        for lot in self._lots.apart:
+        for claim_set in self._claim_sets.separate:
             shares = (
-                lot.first_round <= common_round and refused.isdisjoint(lot.claims) and lot.kept_until <= lease.until
+                claim_set.first_round <= common_round
+                and refused.isdisjoint(claim_set.claims)
+                and claim_set.kept_until <= lease.until
             )
             if shares:
                 until = lease.until
-            elif lot.promised or lot.kept_until > -math.inf or lot.first_round <= common_round:
-                until = self._until(lot)
+            elif claim_set.promised or claim_set.kept_until > -math.inf or claim_set.first_round <= common_round:
+                until = self._until(claim_set)
             else:
                 until = -math.inf  # too few voters know of it yet
-            if lot.is_leaving:
-                _discard(holdings, lot.claims)
-                leaving |= describe_holdings(lot, until, leaving)
-            elif until <= now or not lot.is_committed:
-                if lot.tenure:  # it ran out, so the next tenure is a new one
+            if claim_set.is_leaving:
+                _discard(holdings, claim_set.claims)
+                leaving |= describe_holdings(claim_set, until, leaving)
+            elif until <= now or not claim_set.is_committed:
+                if claim_set.tenure:  # it ran out, so the next tenure is a new one
                     ended = until if until > -math.inf else now
-                    lot.tenure, lot.takeover = (
-                        0,
-                        Takeover(why="its lease had run out", silent_since=ended, stood_at=ended),
-                    )
-                _discard(holdings, lot.claims)
-                apart[lot] = None
+                    claim_set.failover = Failover(why="its lease had run out", silent_since=ended, stood_at=ended)
+                    claim_set.tenure = 0
+                _discard(holdings, claim_set.claims)
+                separate[claim_set] = None
             else:
-                if lot.tenure == 0:
+                if claim_set.tenure == 0:
                     self._tenures += 1
-                    lot.tenure, lot.was_held = self._tenures, True
+                    claim_set.tenure = self._tenures
+                    claim_set.was_held = True
                 if shares:
-                    lot.promised, lot.kept_until = {}, -math.inf
+                    claim_set.promised = {}
+                    claim_set.kept_until = -math.inf
                 else:
-                    apart[lot] = None
+                    separate[claim_set] = None
                     ends.append(until)
-                holdings |= describe_holdings(lot, until, holdings, lease if shares else None)
-        self._lots.apart = apart
-        self._first_end, self._last_end = min(ends, default=math.inf), max(ends, default=-math.inf)
+                holdings |= describe_holdings(claim_set, until, holdings, lease if shares else None)
+        self._claim_sets.separate = separate
+        self._first_end = min(ends, default=math.inf)
+        self._last_end = max(ends, default=-math.inf)
         self._is_lease_used = any(holding.lease is lease for holding in holdings.values())
         if holdings != self.holdings:
             self.holdings = holdings
         if leaving != self.leaving:
             self.leaving = leaving
 
-    def _remove(self, lot: Lot) -> None:
-        """Ask no more for a lot. Earlier rounds say nothing of a later claim to its groups: see `first_round`."""
-        self._lots.remove(lot)
+    def _remove(self, claim_set: ClaimSet) -> None:
+        """Stop requesting a claim set. Earlier rounds do not count for a later claim: see `first_round`."""
+        self._claim_sets.remove(claim_set)
         self._claims = None
-        self._dropped += lot.claims
+        self._dropped += claim_set.claims
 
 
 def _claim_all(groups: Iterable[str], grant: Grant) -> dict[str, Claim]:

@@ -1,20 +1,21 @@
 """The voter's side of the promise rule: at most one process holds a group at any instant, under any leader.
 
-A voter promises a group to one process at a time. While a promise runs, every other process, every other incarnation,
-and every older grant is refused, the voter itself included. It ends when it has run out on the voter's own clock, or
-when the process itself, or its keeper, reported that the addresses are withdrawn. Promises are not on disk; a voter
-that starts gives none for as long as the longest it may have given before.
+A voter promises a group to one process at a time. While the promise lasts, the voter refuses every other process
+(including its own), every other incarnation, and every older grant. A promise ends when it expires on the voter's
+clock, or when the process or its keeper reports that the addresses are withdrawn. Promises are not saved to disk.
+Instead, a voter that starts gives no promise until the longest promise that it may have given has expired.
 
-A promise of a parent binds the voter for all its subgroups, and a promise of a subgroup binds it for the parent.
+A promise for a parent group also covers all its subgroups, and a promise for a subgroup also covers the parent.
 
-The holder's side is in `holder_side`. Two majorities share a voter, and it is bound to one process at a time.
-Nothing else is needed for safety: terms, votes, and the log are about who should hold.
+`holder_side` has the other half of the rule. Any two majorities share a voter, and that voter has promised the group to
+only one process. Safety needs nothing else: terms, votes and the log only decide who *should* hold.
 
-A process repeats all its claims with each heartbeat. One `Period` is prolonged for all claims that were promised to it
-before, and only its other claims are judged: that costs the same for one group and for thousands.
+A process repeats all its claims with each heartbeat. The voter extends one `Period` for all claims that it has already
+promised, and evaluates only the other claims. So thousands of groups cost as much as one.
 
-A partly refused request is deferred, the newest of each process. When the promise in its way ends, the voter answers it
-again unasked: its promise counts from then, and the process counts from when it asked.
+If the voter refuses part of a request, it keeps the newest such request of each process. When the conflicting promise
+ends, the voter responds again without being asked. The voter counts the new promise from that moment, and the process
+counts from the time of its request.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECON
 
 @define(eq=False)
 class Period:
-    """The end of some promises, on the voter's clock. Minus infinity: they were released."""
+    """The common end of several promises, on the voter's clock. Minus infinity means that they were released."""
 
     until: float
 
@@ -56,7 +57,10 @@ class Promise:
 
 @define(kw_only=True, eq=False)
 class _Granted:
-    """The promises to one process that share a period. `claims`: those of its last request, while all are `covered`."""
+    """The promises to one process that share a period.
+
+    `claims` are the claims of the last request if all of them are in `covered`, and None otherwise.
+    """
 
     process: Process
     period: Period
@@ -66,7 +70,7 @@ class _Granted:
 
 @frozen(kw_only=True)
 class _Deferred:
-    """A partly refused request, when one of its groups may be free, and when to answer it next."""
+    """A partly refused request, with the earliest times at which a group may be free and a response may be sent."""
 
     process: Process
     request: PromiseRequest
@@ -74,7 +78,7 @@ class _Deferred:
     answer_at: float
 
 
-Answer = tuple[Process, PromiseResponse]
+AddressedResponse = tuple[Process, PromiseResponse]
 
 
 class Promises:
@@ -82,10 +86,11 @@ class Promises:
 
     def __init__(self, *, silent_until: float) -> None:
         self.silent_until = silent_until
-        self._reserved_for, self._reserved_until = "", -math.inf
+        self._reserved_for = ""
+        self._reserved_until = -math.inf
         self.members_index = 0  # of the entry that set the members, as this voter knows them
         self._given: dict[str, Promise] = {}
-        self._most_records = FEW_RECORDS
+        self._max_records = FEW_RECORDS
         self._granted: dict[str, _Granted] = {}  # by name
         self._newest: dict[Member, tuple[int, int]] = {}  # incarnation and round of the newest request
         self._waiting: dict[str, _Deferred] = {}
@@ -100,11 +105,11 @@ class Promises:
 
     @property
     def longest_deferred_seconds(self) -> float:
-        """For how long a promise may be that is given without being asked for again."""
+        """The length of the longest promise that a deferred request may still get."""
         return max((deferred.request.seconds for deferred in self._waiting.values()), default=0.0)
 
     def longest_left(self, now: float) -> float:
-        """Return for how long the last of all promises runs on; 0 where none does."""
+        """Return the remaining time of the promise that ends last."""
         return max([promise.until - now for promise in self._given.values()], default=0.0)
 
     def describe(self, now: float) -> tuple[Promised, ...]:
@@ -116,7 +121,7 @@ class Promises:
         )
 
     def resume(self, promised: Iterable[Promised], silent_until: float) -> None:
-        """Adopt the promises of the previous version, and keep silent no longer than it."""
+        """Take over the promises of the previous version, and the time until which it gives no new promises."""
         self.silent_until = silent_until
         for it in promised:
             period = Period(-math.inf if it.until is None else it.until)
@@ -124,7 +129,8 @@ class Promises:
 
     def reserve(self, name: str, until: float) -> None:
         """Promise nothing to any member but `name` before `until`: an earlier run of that member may still hold."""
-        self._reserved_for, self._reserved_until = name, until
+        self._reserved_for = name
+        self._reserved_until = until
 
     def is_silent(self, now: float) -> bool:
         """Return whether this voter refuses claims because of promises that an earlier run may have given."""
@@ -142,28 +148,26 @@ class Promises:
         return not parent_of(group) and any(self.holder(it, now) for it in self._given if parent_of(it) == group)
 
     def is_dead(self, process: Process) -> bool:
-        """Return whether its keeper, or that of a later run of the member, said goodbye for it."""
+        """Return whether a keeper has sent a goodbye for `process`, or for a later run of the same member."""
         return process.incarnation <= self._dead.get(process.member, -1)
 
     def ask(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
-        """Give or refuse the promises that `process` asks for.
+        """Give or refuse the promises that `process` requests.
 
-        `now` is the time of receipt, `agreed` the committed placements.
-
-        Returns None for a request that is older than one that was seen, or whose many claims are all refused: an answer
-        to it would be of no use.
+        `now` is the time of receipt, and `agreed` has the committed placements. Return None if a response would be
+        useless: when the request is outdated, or when it has many claims and all are refused.
         """
-        place = (process.incarnation, request.round)
-        if place < self._newest.get(process.member, (0, 0)) or self.is_dead(process):
+        position = (process.incarnation, request.round)
+        if position < self._newest.get(process.member, (0, 0)) or self.is_dead(process):
             return None
-        self._newest[process.member] = place
+        self._newest[process.member] = position
         if self._renew(process, request, now):
             return self._answer_to(process, request, ())
-        if len(self._given) > self._most_records:
+        if len(self._given) > self._max_records:
             self._forget_old(now)
-        refused = self._promise_anew(process, request, agreed, now)
+        refused = self._evaluate_request(process, request, agreed, now)
         self._waiting.pop(process.name, None)
         waits = {*refused.values()} - {0.0}
         if waits:
@@ -179,7 +183,7 @@ class Promises:
         return self._answer_to(process, request, tuple(refusals))
 
     def _renew(self, process: Process, request: PromiseRequest, now: float) -> bool:
-        """Promise the same as before, if all of it is still covered and runs; return whether it was."""
+        """Extend the promises if the claims are unchanged and all are still promised. Return whether that was so."""
         granted = self._granted.get(process.name)
         if granted is None or granted.claims is not request.claims or granted.period.until <= now:
             return False
@@ -188,30 +192,32 @@ class Promises:
         granted.period.until = max(granted.period.until, now + request.seconds)
         return True
 
-    def _promise_anew(
+    def _evaluate_request(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> dict[str, float]:
-        """Prolong the claims that are covered, and judge the others; return the refused groups, as `_judge` does."""
-        granted, claims, until = self._granted.get(process.name), request.claims, now + request.seconds
+        """Extend the claims that are already promised, and evaluate the rest. Return the refused groups."""
+        granted = self._granted.get(process.name)
+        claims = request.claims
+        until = now + request.seconds
         if granted is None or granted.process != process or not now < granted.period.until <= until:
             granted = self._granted[process.name] = _Granted(process=process, period=Period(until))
         covered = granted.covered
         new = [claim for claim in claims if covered.get(claim.group) is not claim]
-        if len(covered) + len(new) > len(claims):  # it asks for some no more
+        if len(covered) + len(new) > len(claims):  # the request has dropped some claims
             same = {claim.group for claim in claims if covered.get(claim.group) is claim}
-            self._stop_prolonging(granted, [group for group in covered if group not in same])
+            self._stop_extending(granted, [group for group in covered if group not in same])
         granted.period.until = until
-        refused = self._judge(granted, new, agreed, now)
+        refused = self._evaluate_claims(granted, new, agreed, now)
         granted.claims = claims if not refused and len(covered) == len(claims) else None
         return refused
 
-    def judge_again(self, groups: Collection[str]) -> None:
-        """Judge the next claims to `groups`, and do not just prolong them: they were placed anew, or released."""
+    def require_evaluation(self, groups: Collection[str]) -> None:
+        """Evaluate the next claims to `groups` instead of extending them, because they moved or were released."""
         for granted in self._granted.values():
-            self._stop_prolonging(granted, [*filter(granted.covered.__contains__, groups)])
+            self._stop_extending(granted, [*filter(granted.covered.__contains__, groups)])
 
-    def _stop_prolonging(self, granted: _Granted, groups: Iterable[str]) -> None:
-        """Let the promises of these covered groups run out, while the period of the others is prolonged."""
+    def _stop_extending(self, granted: _Granted, groups: Iterable[str]) -> None:
+        """Let the promises for `groups` expire, while the other promises of the period are extended."""
         for promise, run in groupby(groups, self._given.get):
             ending = promise and evolve(promise, period=Period(promise.until))
             for group in run:
@@ -231,14 +237,15 @@ class Promises:
 
     def release(
         self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
-    ) -> list[Answer]:
-        """Forget the promises to `process` under these grants or older ones, for good; other promises stay.
+    ) -> list[AddressedResponse]:
+        """End the promises to `process` under these grants or older grants, permanently. Other promises stay.
 
-        Returns answers to deferred requests that can be promised now.
+        Return the responses to deferred requests that can be promised now.
         """
-        is_any, released = False, Period(-math.inf)
+        is_any = False
+        released = Period(-math.inf)
         self._forget_waiting(process, claims)
-        self.judge_again([claim.group for claim in claims])
+        self.require_evaluation([claim.group for claim in claims])
         for (grant, promise), run in groupby(claims, lambda claim: (claim.grant, self._given.get(claim.group))):
             if promise is not None:
                 is_running = promise.until > now
@@ -249,7 +256,7 @@ class Promises:
             self._given |= {claim.group: ended for claim in run}
         return self._answer_deferred(agreed, now) if is_any else []
 
-    def end_promises_to(self, process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
+    def end_promises_to(self, process: Process, agreed: Mapping[str, Placement], now: float) -> list[AddressedResponse]:
         """Forget the promises to `process`, which is dead, and ignore its requests from now on.
 
         Returns answers to deferred requests that can be promised now.
@@ -264,18 +271,21 @@ class Promises:
         self._given |= {group: ended[promise] for group, promise in self._given.items() if promise in ended}
         return self._answer_deferred(agreed, now)
 
-    def answer_due_requests(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
+    def answer_due_requests(self, agreed: Mapping[str, Placement], now: float) -> list[AddressedResponse]:
         """Return answers to deferred requests whose time has come."""
         return self._answer_deferred(agreed, now) if self.free_at <= now else []
 
-    def _judge(
+    def _evaluate_claims(
         self, granted: _Granted, claims: Sequence[Claim], agreed: Mapping[str, Placement], now: float
     ) -> dict[str, float]:
-        """Promise the claims that are free; return the other groups, each with its `Refusal.wait_seconds`.
+        """Promise the claims that are free. Return the refused groups, each with its `Refusal.wait_seconds`.
 
-        Neighbours with the same grant, placement and earlier promise are judged once, and share the new promise.
+        Adjacent claims with the same grant, placement and earlier promise are evaluated once, and share the new
+        promise.
         """
-        process, given, refused = granted.process, self._given, dict[str, float]()
+        process = granted.process
+        given = self._given
+        refused = dict[str, float]()
         overlaps = self._find_overlaps(process, claims, now)
 
         def facts_of(claim: Claim) -> tuple[Grant, Placement | None, Promise | None, float | None]:
@@ -283,7 +293,8 @@ class Promises:
 
         for (grant, placement, before, overlap), run in groupby(claims, facts_of):
             alike = {claim.group: claim for claim in run}
-            if (wait := overlap or self._find_refusal_seconds(process, grant, placement, before, now)) is not None:
+            wait = overlap or self._find_refusal_seconds(process, grant, placement, before, now)
+            if wait is not None:
                 refused |= dict.fromkeys(alike, min(wait, LONGEST_PROMISE_SECONDS))
             elif (
                 before is not None and before.until > granted.period.until
@@ -325,8 +336,8 @@ class Promises:
         is_released = before.until == -math.inf and grant <= before.grant
         return 0.0 if is_older or is_released else None
 
-    def _answer_deferred(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
-        answers: list[Answer] = []
+    def _answer_deferred(self, agreed: Mapping[str, Placement], now: float) -> list[AddressedResponse]:
+        answers: list[AddressedResponse] = []
         for deferred in tuple(self._waiting.values()):
             if now < deferred.answer_at:
                 self._waiting[deferred.process.name] = evolve(deferred, free_at=deferred.answer_at)
@@ -345,6 +356,7 @@ class Promises:
             self._waiting[process.name] = evolve(deferred, request=evolve(deferred.request, claims=left))
 
     def _forget_old(self, now: float) -> None:
-        if over := {promise for promise in {*self._given.values()} if promise.until <= now}:
+        over = {promise for promise in {*self._given.values()} if promise.until <= now}
+        if over:
             self._given = {group: promise for group, promise in self._given.items() if promise not in over}
-        self._most_records = len(self._given) + FEW_RECORDS
+        self._max_records = len(self._given) + FEW_RECORDS

@@ -1,7 +1,7 @@
-"""Decides when this member stands for leader.
+"""Decides when this member starts an election.
 
-The leader names its successors in every heartbeat. Each stands a little later than the one before it, so that there is
-one candidate at a time and no split vote; random times are for the rounds after one that failed (Raft thesis 3.4).
+The leader names its successors in every heartbeat. Each successor starts a little later than the previous one, so there
+is one candidate at a time and no split vote. Random timeouts are used only after a failed round (Raft thesis 3.4).
 """
 
 from __future__ import annotations
@@ -13,21 +13,24 @@ from random import Random
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, PreVoteRequest
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A voter that stands for no group stands for leader after so many promises more than others: it may be the only
-#: one left whose log has all committed entries (Raft thesis 3.6.1). So long, because a node that starts has no
-#: candidacy yet, and a member that can hold a group should lead.
+#: A voter that offers no group starts an election this many promises later than other voters. It must still run,
+#: because it may be the only voter left with all committed entries (Raft thesis 3.6.1). The delay is long because a
+#: starting node has no offers yet, and a member that can hold a group should lead.
 RESERVE_PROMISES = 10
 
 
 class ElectionTimer:
-    """This member's place in the order of succession, and the time at which it stands.
+    """This member's rank among the leader's successors, and the time at which it starts an election.
 
-    `fitness` is 0 (unfit) to 100, or NO_CANDIDATE. `position` is its place in the list of all members. `is_voter` is
-    whether it is one of them, and has a vote.
+    `fitness` is 0 (unfit) to 100, or NO_CANDIDATE. `position` is the member's index in the list of voters. `is_voter`
+    says whether it may run for leader at all.
     """
 
     def __init__(self, name: str, timing: Timing, rng: Random) -> None:
-        self._name, self.position, self.timing, self._rng = name, 0, timing, rng
+        self._name = name
+        self.position = 0
+        self.timing = timing
+        self._rng = rng
         self.fitness = NO_CANDIDATE
         self.is_voter = True
         self.rank = 0
@@ -37,12 +40,12 @@ class ElectionTimer:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether this member offers to hold a group, and so stands for leader as soon as its turn comes."""
+        """Whether this member offers to hold a group, and so runs for leader without the extra delay."""
         return self.fitness != NO_CANDIDATE
 
     @property
     def due(self) -> float:
-        """When this member stands for leader: later if it is no candidate for any group, never if it has no vote."""
+        """When this member starts an election: later if it offers no group, and never if it is not a voter."""
         if not self.is_voter:
             return math.inf
         return self.at if self.is_candidate else self.at + RESERVE_PROMISES * self.timing.promise_seconds
@@ -53,22 +56,23 @@ class ElectionTimer:
         return next(iter(self._successors), None)
 
     def form(self, moment: float, *, stands_first: bool) -> None:
-        """Stand after `moment` in the order of the configuration: nobody was heard yet."""
+        """Schedule the first election after `moment`, in configuration order, because no successors are known."""
         self.rank = 0 if stands_first else self.position + 1
         self.wait(moment)
 
     def follow(self, successors: Sequence[str], moment: float) -> None:
-        """Stand after `moment` as one of `successors`, which the leader named."""
-        self._successors, self.rank = tuple(successors), rank_of(self._name, successors)
+        """Schedule an election after `moment`, according to this member's rank among `successors`."""
+        self._successors = tuple(successors)
+        self.rank = rank_of(self._name, successors)
         self._has_deferred = False
         self.wait(moment)
 
     def lead(self) -> None:
-        """Note that this member leads: the previous leader's list of successors is out of date."""
+        """Record that this member leads: the previous leader's list of successors is out of date."""
         self._successors = ()
 
     def succeed(self, successor: str | None, now: float) -> None:
-        """Stand after `successor`, whom the leader named as it resigned, and who stands now."""
+        """Schedule an election after that of `successor`, which the resigning leader has named."""
         successors = (
             self._successors
             if successor is None
@@ -77,29 +81,28 @@ class ElectionTimer:
         self.wait(now, rank_of(self._name, successors))
 
     def wait(self, moment: float, rank: int | None = None) -> None:
-        """Stand after `moment`, later by its own rank or `rank`, and by a little chance."""
-        places = self.rank if rank is None else rank
-        self.at = moment + places * self.timing.rank_seconds + self._rng.uniform(0.0, self.timing.jitter_seconds)
+        """Schedule an election after `moment`, delayed by this member's rank (or `rank`) and a little jitter."""
+        steps = self.rank if rank is None else rank
+        self.at = moment + steps * self.timing.rank_seconds + self._rng.uniform(0.0, self.timing.jitter_seconds)
 
     def retry(self, now: float) -> None:
-        """Stand again after a round that failed."""
+        """Schedule an election after a random time, because a round has failed."""
         self.at = now + self._rng.uniform(self.timing.rank_seconds, self.timing.promise_seconds)
 
     def hint(self, now: float, free_at: float) -> None:
-        """Stand sooner, as the leader may have died: the first successor at once, to learn when the voters are free.
+        """Start the election sooner, because the leader may have died.
 
-        The others stand as soon as they are free themselves, in their order.
+        The first successor starts at once, to learn when the voters will be free. The other members start in their
+        order, once they are free to vote themselves.
         """
         at = now if self.rank == 0 else max(now, free_at) + self.rank * self.timing.rank_seconds
         self.at = min(self.at, at)
 
     def defers(self, now: float) -> bool:
-        """Return whether this member lets the fit ones go first, being unfit.
+        """Return whether this member postpones its election because it is unfit, so that fit members go first.
 
-        It does that once, so that a member stands even if none is fit.
-
-        The leader has named the fit before the unfit, so among its successors that is so already: were another one fit,
-        its turn would have come before.
+        It postpones only once, so that a leader is elected even if no member is fit. A named successor never postpones,
+        because the leader has already ranked fit members first.
         """
         if self.fitness > 0 or self._has_deferred or self._name in self._successors:
             return False
@@ -108,17 +111,17 @@ class ElectionTimer:
         return True
 
     def goes_after(self, rival: PreVoteRequest, position: int) -> bool:
-        """Return whether a rival that stands at the same time goes first; of two nodes exactly one says yes."""
+        """Return whether a simultaneous `rival` has priority. Of two rivals, exactly one gets True."""
         return (rival.fitness <= 0, rival.rank, position) < (self.fitness <= 0, self.rank, self.position)
 
 
 def rank_of(name: str, successors: Sequence[str]) -> int:
-    """Return the place of `name` in the order of succession: 0 = first successor; one who is not named comes last."""
+    """Return the index of `name` among `successors`. A member that is not listed comes last."""
     return successors.index(name) if name in successors else len(successors)
 
 
 class Ballot:
-    """One round of asking `voters`, none of them this node."""
+    """Tracks one round of vote or pre-vote requests: which voters agreed, which refused, and when to ask again."""
 
     def __init__(self, voters: Iterable[str], now: float) -> None:
         self._ask_at = dict.fromkeys(voters, now)
@@ -144,16 +147,17 @@ class Ballot:
         return due
 
     def grant(self, voter: str) -> None:
-        """Note that `voter` agreed."""
+        """Record that `voter` agreed."""
         if self._ask_at.pop(voter, None) is not None:
             self.granted.add(voter)
 
     def refuse(self, voter: str) -> None:
-        """Note that `voter` will not agree in this round."""
+        """Record that `voter` will not agree in this round."""
         if self._ask_at.pop(voter, None) is not None:
             self.refused.add(voter)
 
     def postpone(self, voter: str, ask_at: float) -> None:
-        """Note that `voter` cannot agree before `ask_at`."""
+        """Record that `voter` cannot agree before `ask_at`."""
         if voter in self._ask_at:
-            self._ask_at[voter], self._asked[voter] = ask_at, 0
+            self._ask_at[voter] = ask_at
+            self._asked[voter] = 0

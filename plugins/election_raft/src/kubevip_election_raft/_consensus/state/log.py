@@ -22,17 +22,21 @@ from kubevip_election_raft._consensus.values.entries import (
 
 
 class Log:
-    """A log. Indices count from 1; all logs share index 0 with term 0. `agreed` is the sum of the committed entries."""
+    """The entries after a snapshot. `agreed` is the state that results from all committed entries.
+
+    Indices start at 1. All logs share index 0 with term 0.
+    """
 
     def __init__(self, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
         """Start with the snapshot and the entries on disk; nothing beyond the snapshot is known to be committed."""
         self.snapshot = snapshot
         self._entries = list(entries)
-        self.commit, self.agreed = snapshot.index, snapshot.state
+        self.commit = snapshot.index
+        self.agreed = snapshot.state
         self.committed_groups = 0  # placed by the entries that were committed since the last snapshot
-        self.saved = self._handed_out = self.last_index
+        self.saved = self._submitted = self.last_index
         self._is_snapshot_new = False
-        self._roster: GroupState | None = None  # the members, without any placements; None: to be looked for
+        self._roster: GroupState | None = None  # cached members, without placements; None: must be recomputed
 
     @property
     def last_index(self) -> int:
@@ -66,7 +70,7 @@ class Log:
         commands = [entry.command for entry in self.between(self.commit, self.last_index)]
         return [record for it in commands if isinstance(it, SetMembers) for record in it.members]
 
-    def guests(self) -> tuple[MemberRecord, ...]:
+    def non_voters(self) -> tuple[MemberRecord, ...]:
         """Return the members that do not vote, as the newest entries have them, committed or not."""
         return self._find_roster().guests
 
@@ -80,15 +84,17 @@ class Log:
             self._roster = self.find_members_at(self.last_index)
         return self._roster
 
-    def is_behind(self, index: int, term: int) -> bool:
-        """Return whether a log that ends with `index` and `term` is at least as up to date as this one (3.6.1)."""
+    def is_not_ahead_of(self, index: int, term: int) -> bool:
+        """Return whether a log that ends at `index` and `term` is at least as up to date as this log (3.6.1)."""
         return (term, index) >= (self.last_term, self.last_index)
 
-    def found(self, members: tuple[MemberRecord, ...]) -> None:
-        """Begin an empty log with `members`, on which the founders of a group agree."""
+    def bootstrap(self, members: tuple[MemberRecord, ...]) -> None:
+        """Initialize an empty log with the `members` that bootstrap the cluster."""
         assert self.last_index == 0
         self.agreed = GroupState(members=members)
-        self.snapshot, self._is_snapshot_new, self._roster = Snapshot(state=self.agreed), True, None
+        self.snapshot = Snapshot(state=self.agreed)
+        self._is_snapshot_new = True
+        self._roster = None
 
     # Growing
 
@@ -104,11 +110,11 @@ class Log:
             self._roster = None
 
     def merge(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
-        """Append a leader's entries after `previous_index`; return whether this log had that entry (3.5).
+        """Append a leader's entries after `previous_index`, and return whether they were accepted (3.5).
 
-        Entries of its own that conflict are removed with all that follow them. Of those that are committed none can
-        conflict: the sender of such a conflict is no leader, and nothing is taken. The same goes for entries that do
-        not follow one another.
+        A conflicting entry is removed, with all entries after it. The new entries are rejected if this log lacks the
+        previous entry, if their indices are not consecutive, or if they conflict with a committed entry, which no real
+        leader would do.
         """
         if entries and any(entry.index != index for index, entry in enumerate(entries, previous_index + 1)):
             return False
@@ -143,17 +149,19 @@ class Log:
     def last_of_term(self, term: int, before: int) -> int | None:
         """Return the index of the last entry of `term` below `before`; None when there is none."""
         for index in range(min(before - 1, self.last_index), self.snapshot.index, -1):
-            if (found := self.term_at(index)) is not None and found <= term:
+            found = self.term_at(index)
+            if found is not None and found <= term:
                 return index if found == term else None
         return None
 
     def commit_to(self, index: int) -> tuple[Entry, ...]:
-        """Note that the entries up to `index` are committed; return the newly committed ones."""
+        """Record that the entries up to `index` are committed; return the newly committed ones."""
         index = min(index, self.last_index)
         if index <= self.commit:
             return ()
         newly = self.between(self.commit, index)
-        self.commit, self.agreed = index, self.agreed.after(newly)
+        self.agreed = self.agreed.after(newly)
+        self.commit = index
         self.committed_groups += sum(len(entry.placements) for entry in newly)
         return newly
 
@@ -165,45 +173,49 @@ class Log:
         assert term is not None
         del self._entries[: self.commit - self.snapshot.index]
         self.snapshot = Snapshot(index=self.commit, term=term, state=self.agreed)
-        self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
+        self._is_snapshot_new = True
+        self._roster = None
+        self.committed_groups = 0
 
     def restore(self, snapshot: Snapshot) -> bool:
-        """Put a leader's snapshot in the place of the entries that it covers.
-
-        Returns whether it says anything new (5.3).
-        """
+        """Replace the entries that a leader's snapshot covers. Return whether the snapshot was new (5.3)."""
         if snapshot.index <= self.commit:
             return False
-        if self.term_at(snapshot.index) == snapshot.term:  # the entries after it still stand
+        if self.term_at(snapshot.index) == snapshot.term:  # the entries after it remain valid
             del self._entries[: snapshot.index - self.snapshot.index]
         else:
             self._entries.clear()
         self.saved = min(self.saved, self.commit)  # later entries on the disk may be others than the snapshot's
-        self.snapshot, self.commit, self.agreed = snapshot, snapshot.index, snapshot.state
-        self._handed_out = min(self._handed_out, self.last_index)
-        self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
+        self.snapshot = snapshot
+        self.commit = snapshot.index
+        self.agreed = snapshot.state
+        self._submitted = min(self._submitted, self.last_index)
+        self._is_snapshot_new = True
+        self._roster = None
+        self.committed_groups = 0
         return True
 
     # Saving
 
-    def hand_out_unsaved(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
-        """Return the data to write next, once: a new snapshot, and entries, which replace those from their index on.
+    def take_unsaved(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
+        """Return the snapshot and the entries that must be saved next. Each is returned only once.
 
-        A new snapshot comes with all entries that follow it: they are written anew.
+        The entries replace those on disk from their first index on. A new snapshot comes with all entries after it,
+        because the file is rewritten.
         """
         if self._is_snapshot_new:
             self._is_snapshot_new = False
-            self._handed_out = self.last_index
+            self._submitted = self.last_index
             return self.snapshot, tuple(self._entries)
         last = self.last_index
-        if self._handed_out == last:  # nearly always
+        if self._submitted == last:  # nearly always
             return None, ()
-        entries = self.between(self._handed_out, last)
-        self._handed_out = last
+        entries = self.between(self._submitted, last)
+        self._submitted = last
         return None, entries
 
     def note_saved(self, index: int, term: int) -> None:
-        """Note that the log is on disk up to `index`, whose term was `term` when it was handed out."""
+        """Record that the log is on disk up to `index`, whose term was `term` when it was handed out."""
         if self.term_at(index) == term:
             self.saved = max(self.saved, index)
 
@@ -212,7 +224,7 @@ class Log:
         self._roster = None
         del self._entries[index - self.snapshot.index - 1 :]
         self.saved = min(self.saved, index - 1)
-        self._handed_out = min(self._handed_out, index - 1)
+        self._submitted = min(self._submitted, index - 1)
 
 
 def _is_of_members(entry: Entry) -> bool:

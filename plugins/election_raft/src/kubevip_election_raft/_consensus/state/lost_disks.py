@@ -1,4 +1,4 @@
-"""Finds the voters whose machines were reinstalled, and decides whether the cluster can heal itself.
+"""Detects voters whose machines were reinstalled, and decides whether the cluster can repair itself.
 
 A machine that has lost its disk has forgotten its votes, so it is a new member under an old name. The members act
 without an operator only on proof: the machine has a certificate for the name, and the member that had the name before
@@ -36,18 +36,20 @@ class LostDisks:
     def list_reinstalled(self) -> list[str]:
         """Return the voters under whose names a machine with another disk has come. This member may be one."""
         roster = self._roster
-        names = [name for name, met in self._find_other_disks().items() if not self._is_duplicate(met)]
+        names = [name for name, received in self._find_other_disks().items() if not self._is_duplicate(received)]
         return [*names, roster.process.name] if roster.membership is Membership.REPLACED else names
 
     def list_duplicates(self, now: float) -> list[str]:
         """Return the voters that still run, although a second machine uses their name."""
         others = self._find_other_disks().items()
-        return [name for name, met in others if self._is_duplicate(met) and now <= met.at + ASKING_SECONDS]
+        return [
+            name for name, received in others if self._is_duplicate(received) and now <= received.at + ASKING_SECONDS
+        ]
 
     def list_in_other_cluster(self) -> list[str]:
         """Return the voters whose reinstalled machines have bootstrapped a cluster without this member."""
         others = self._find_other_disks().items()
-        return [name for name, met in others if self._roster.is_of_other_cluster(met.introduction)]
+        return [name for name, received in others if self._roster.is_of_other_cluster(received.introduction)]
 
     def list_present(self, now: float) -> list[str]:
         """Return the voters that run with the disk that the cluster knows."""
@@ -56,7 +58,7 @@ class LostDisks:
 
     @property
     def cost_quorum(self) -> bool:
-        """Whether the voters that still have their disks are too few for a quorum."""
+        """Whether the lost disks have cost the quorum: too few voters still have their disks."""
         return len(self._roster.members) - len(self.list_reinstalled()) < self._roster.quorum
 
     def find_replacement(self, now: float, promise_seconds: float) -> ReceivedIntroduction | None:
@@ -64,11 +66,11 @@ class LostDisks:
 
         :param promise_seconds: the longest promise that any other voter may have given.
         """
-        for met in self._find_other_disks().values() if self.has_certificates else ():
-            is_asking = now <= met.at + ASKING_SECONDS
-            is_usable = not self._roster.is_of_other_cluster(met.introduction)  # else its log contradicts this one
-            if is_asking and is_usable and self._is_former_member_gone(met, promise_seconds):
-                return met
+        for received in self._find_other_disks().values() if self.has_certificates else ():
+            is_asking = now <= received.at + ASKING_SECONDS
+            is_usable = not self._roster.is_of_other_cluster(received.introduction)  # else its log contradicts this one
+            if is_asking and is_usable and self._is_former_member_gone(received, promise_seconds):
+                return received
         return None
 
     def is_cluster_lost(self, now: float) -> bool:
@@ -76,13 +78,13 @@ class LostDisks:
         roster = self._roster
         introductions = roster.introductions
         listed = {record.name for record in introductions.listed}
-        if not self.has_certificates or roster.most_voters or roster.is_new or introductions.differing:
+        if not self.has_certificates or roster.max_voters or roster.is_new or introductions.differing:
             return False
         if not all(self._is_present(name, now) for name in listed):
             return False
         if roster.joins_epoch:
-            met = [introductions.find(name) for name in listed - {roster.process.name}]
-            return all(it is not None and not it.introduction.names(it.process) for it in met)
+            received = [introductions.find(name) for name in listed - {roster.process.name}]
+            return all(it is not None and not it.introduction.names(it.process) for it in received)
         if listed != set(roster.members):
             return False  # the operator has to say who the members are
         able = [record for record in roster.records if not self._has_lost_vote(record, now)]
@@ -93,42 +95,42 @@ class LostDisks:
         roster = self._roster
         if record.name == roster.process.name:
             return roster.membership in (Membership.REPLACED, Membership.DISK_UNKNOWN)
-        met = roster.introductions.find(record.name)
-        if met is None or met.process.disk_id == record.disk_id:
+        received = roster.introductions.find(record.name)
+        if received is None or received.process.disk_id == record.disk_id:
             return False
         if not record.disk_id:  # it was never heard, and only a leader can record its disk
-            return not met.introduction.has_state and now >= met.first_at + self.silence_seconds
-        if met.introduction.names(met.process) and not roster.is_of_other_cluster(met.introduction):
+            return not received.introduction.has_state and now >= received.first_at + self.silence_seconds
+        if received.introduction.names(received.process) and not roster.is_of_other_cluster(received.introduction):
             return False  # it was replaced while this member was away
-        return self._is_former_member_gone(met, 0.0)
+        return self._is_former_member_gone(received, 0.0)
 
     def _find_other_disks(self) -> dict[str, ReceivedIntroduction]:
         """Return, by the name of a voter, the newest introduction if it came with another disk."""
         roster = self._roster
         # A member without state knows the disks only from the introductions of the others.
-        group = roster.introductions.group if roster.is_new else None
+        cluster = roster.introductions.existing_cluster if roster.is_new else None
         others: dict[str, ReceivedIntroduction] = {}
-        for record in roster.records if group is None else group.members:
-            met = roster.introductions.find(record.name) if record.name in roster.peers else None
-            if met is not None and record.disk_id not in (0, met.process.disk_id):
-                others[record.name] = met
+        for record in roster.records if cluster is None else cluster.members:
+            received = roster.introductions.find(record.name) if record.name in roster.peers else None
+            if received is not None and record.disk_id not in (0, received.process.disk_id):
+                others[record.name] = received
         return others
 
-    def _is_duplicate(self, met: ReceivedIntroduction) -> bool:
-        """Return whether the member of that name was heard after the other machine had come."""
-        peer = self._roster.peers[met.process.name]
-        is_member_heard = peer.process is not None and peer.process.disk_id != met.process.disk_id
-        return is_member_heard and peer.heard_at > max(met.first_at, met.at - self.silence_seconds)
+    def _is_duplicate(self, received: ReceivedIntroduction) -> bool:
+        """Return whether the original member was still heard from after the other machine had connected."""
+        peer = self._roster.peers[received.process.name]
+        is_member_heard = peer.process is not None and peer.process.disk_id != received.process.disk_id
+        return is_member_heard and peer.heard_at > max(received.first_at, received.at - self.silence_seconds)
 
-    def _is_former_member_gone(self, met: ReceivedIntroduction, promise_seconds: float) -> bool:
-        silent_since = max(self._roster.peers[met.process.name].heard_at, self._started_at)
-        return met.at - silent_since >= max(self.silence_seconds, self._voter.longest_seconds, promise_seconds)
+    def _is_former_member_gone(self, received: ReceivedIntroduction, promise_seconds: float) -> bool:
+        silent_since = max(self._roster.peers[received.process.name].heard_at, self._started_at)
+        return received.at - silent_since >= max(self.silence_seconds, self._voter.longest_seconds, promise_seconds)
 
     def _is_present(self, name: str, now: float) -> bool:
         """Return whether any machine of that name has spoken lately."""
         if name == self._roster.process.name:
             return True
         peer = self._roster.peers.get(name)
-        met = self._roster.introductions.find(name)
+        received = self._roster.introductions.find(name)
         is_heard = peer is not None and now <= peer.heard_at + SILENCE_SECONDS
-        return is_heard or (met is not None and now <= met.at + SILENCE_SECONDS)
+        return is_heard or (received is not None and now <= received.at + SILENCE_SECONDS)

@@ -21,7 +21,7 @@ class DiskLagWithProbation(DiskLag):
     _trusted_at: float = -math.inf
 
     def note(self, saved: int, committed: int, now: float) -> None:
-        """Judge the disk as `DiskLag` does, and begin or end its probation."""
+        """Evaluate the disk as `DiskLag` does, and begin or end its probation."""
         super().note(saved, committed, now)
         if self.is_hung:
             self._trusted_at = now + PROBATION_SECONDS

@@ -1,7 +1,7 @@
-"""Hands out a member's data to save and messages to send, so that it can go on while its disk works.
+"""Orders a member's saves and messages, so that the member keeps working while its disk is busy.
 
-One save is under way at a time; all changes that come meanwhile go into the next one. A message that vouches for the
-disk, such as a vote, waits until all earlier decisions are saved. All others leave at once.
+One save runs at a time, and all changes made meanwhile go into the next save. A message that depends on the disk, such
+as a vote, waits until all earlier changes are saved. All other messages are sent at once.
 """
 
 from __future__ import annotations
@@ -22,18 +22,22 @@ PROBATION_SECONDS = 30.0
 
 
 class Outbox:
-    """The messages of one member that have not left yet, and how far its disk is.
+    """The unsent messages of one member, and the progress of its disk.
 
-    `safe_promise_seconds`: if the member crashed now, its next run would keep silent at least for so long. Promises up
-    to that length need not wait for the disk. `is_on_probation`: the disk has hung, and has not proven fast since.
+    If the member crashed now, its next run would give no promises for at least `safe_promise_seconds`. So promises up
+    to that length need not wait for the disk. `is_on_probation` means that the disk has hung, and has not been fast
+    since.
     """
 
     def __init__(self, saved: HardState, log: Log) -> None:
-        self._handed_out, self._log = saved, log
+        self._submitted = saved
+        self._log = log
         self._early: list[Outgoing] = []
         self._after_save: list[Outgoing] = []
-        self.is_saving, self._saving_since = False, 0.0
-        self.is_on_probation, self._trial_at = False, -math.inf
+        self.is_saving = False
+        self._saving_since = 0.0
+        self.is_on_probation = False
+        self._retest_at = -math.inf
         self.safe_promise_seconds = saved.promise_seconds
 
     def send(self, names: Iterable[str], message: Message) -> None:
@@ -52,33 +56,40 @@ class Outbox:
     def watch_disk(self, now: float) -> None:
         """Put the disk on probation if it hangs."""
         if self.is_hung(now):
-            self.is_on_probation, self._trial_at = True, now + PROBATION_SECONDS
+            self.is_on_probation = True
+            self._retest_at = now + PROBATION_SECONDS
 
-    def hand_out(self, hard_state: HardState, now: float) -> Ready:
-        """Return the work that the caller can do now, once."""
-        early, self._early = tuple(self._early), []
+    def take_ready(self, hard_state: HardState, now: float) -> Ready:
+        """Return the work that the caller can do now. Each piece of work is returned only once."""
+        early = tuple(self._early)
+        self._early = []
         if self.is_saving:
-            # A disk that hangs fills no memory: any message may be lost, and the newest of a kind says most.
+            # Keep only the newest message of each kind, so that a hung disk cannot fill the memory. Any message may be
+            # lost anyway.
             self._after_save = [*{(it.to, type(it.message)): it for it in self._after_save}.values()]
             return Ready(early)
-        changed, self._saving_since = None, now
-        if hard_state is not self._handed_out:
-            changed = hard_state if hard_state != self._handed_out else None
-            self._handed_out = hard_state
+        changed = None
+        self._saving_since = now
+        if hard_state is not self._submitted:
+            changed = hard_state if hard_state != self._submitted else None
+            self._submitted = hard_state
             self.safe_promise_seconds = min(self.safe_promise_seconds, hard_state.promise_seconds)
-        if self.is_on_probation and now >= self._trial_at:
-            changed = hard_state  # at rest no other save would show how fast the disk is
-        snapshot, entries = self._log.hand_out_unsaved()
+        if self.is_on_probation and now >= self._retest_at:
+            changed = hard_state  # nothing has changed no other save would show how fast the disk is
+        snapshot, entries = self._log.take_unsaved()
         self.is_saving = changed is not None or snapshot is not None or bool(entries)
         if not (early or self._after_save or self.is_saving):
             return NOTHING_TO_DO
-        messages, self._after_save = tuple(self._after_save), []
+        messages = tuple(self._after_save)
+        self._after_save = []
         return Ready(early, changed, snapshot, entries, messages)
 
     def note_saved(self, ready: Ready, now: float) -> None:
-        """Note that the save that was under way is on the disk."""
+        """Record that the save that was under way is on the disk."""
         self.watch_disk(now)
-        self.is_saving, self.safe_promise_seconds = False, self._handed_out.promise_seconds
-        self.is_on_probation = self._saving_since < self._trial_at
-        if (last := ready.entries[-1] if ready.entries else ready.snapshot) is not None:
+        self.is_saving = False
+        self.safe_promise_seconds = self._submitted.promise_seconds
+        self.is_on_probation = self._saving_since < self._retest_at
+        last = ready.entries[-1] if ready.entries else ready.snapshot
+        if last is not None:
             self._log.note_saved(last.index, last.term)

@@ -1,8 +1,8 @@
-"""Gives a member more time when it cannot keep its deadlines, before it loses the groups that it holds.
+"""Lengthens the promises of a member that misses its deadlines, before it loses its groups.
 
-A late member loses leadership and leases. Both bring work to it and to all others, which would make them late as well.
-So a member that was late again and again goes on with longer promises, as if it had been started on a slow machine,
-until it has kept all deadlines for a while. Others learn of it from each message that names a time span.
+A late member loses its leadership and its leases. Both cause more work for all members, which could make them late,
+too. So a member that is repeatedly late switches to longer promises until it has met all deadlines for a while. Other
+members learn the new length from its messages.
 """
 
 from __future__ import annotations
@@ -12,25 +12,28 @@ from collections import deque
 
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A single pause is no overload; so many within this time are.
-LATE_TICKS, LATE_TICKS_SECONDS = 4, 10.0
+#: A member is overloaded if it is late this many times within LATE_TICKS_SECONDS. A single pause does not count.
+LATE_TICKS = 4
+LATE_TICKS_SECONDS = 10.0
 
-#: After so long without being late a member returns to its usual time spans.
+#: After this long without being late a member returns to its usual timing values.
 CALM_SECONDS = 30.0
 
 
 class Overload:
-    """Counts how late a member was, and chooses time spans that allow for it."""
+    """Counts how late a member was, and chooses timing values that allow for it."""
 
     def __init__(self, timing: Timing) -> None:
-        """Begin with the configured time spans."""
-        self._usual, self.timing, self._slack_seconds = timing, timing, timing.slack_seconds
+        """Begin with the configured timing values."""
+        self._usual = timing
+        self.timing = timing
+        self._slack_seconds = timing.slack_seconds
         self._late: deque[tuple[float, float]] = deque(maxlen=LATE_TICKS)  # when it was late, and by how much
         self._late_at = -math.inf
 
     @property
     def is_active(self) -> bool:
-        """Whether the member goes on with longer time spans than usual."""
+        """Whether the member continues with longer timing values than usual."""
         return self.timing is not self._usual
 
     @property
@@ -39,12 +42,12 @@ class Overload:
         return max((seconds for _, seconds in self._late), default=0.0)
 
     def forget(self) -> None:
-        """Forget all lateness so far; the next deadline that is kept brings the usual time spans back."""
+        """Forget all lateness so far; the next deadline that is kept brings the usual timing values back."""
         self._late.clear()
         self._late_at = -math.inf
 
     def record_delay(self, seconds: float, now: float) -> bool:
-        """Note an action that was due `seconds` ago; return whether the time spans changed."""
+        """Record an action that was due `seconds` ago; return whether the timing values changed."""
         before = self.timing
         if seconds > self._slack_seconds:
             if now - seconds < self._late_at:

@@ -1,4 +1,4 @@
-"""Remembers of each peer when it was heard, and how fit it is."""
+"""Tracks, for each peer, when it was last heard from and how fit it is."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Offer
 
 @define(kw_only=True)
 class Peer:
-    """One other member; times in seconds, minus infinity for never.
+    """What this member knows about one other member. Times are in seconds; minus infinity means never.
 
-    `alive_at`: when it last answered the leader, which shows that it hears as well as speaks. `here_since`: when it
-    began to answer without a break.
-
-    `process` is the newest run of it that was heard. `offers` are the last ones that this run sent; `offers_version` is
-    the version that it has by now. `fitness` is its lowest fitness among them, or NO_CANDIDATE; `fitness_among_guests`
-    how fit it is to lead where there are guests. `promise_seconds`: how long the promises are that it asks for; 0 if it
-    never did. `placed_at`: when a leader decided last that it is to hold something; since then it is to be heard asking
-    for promises. `unheld` are the groups for which it waits in vain, by its last request.
+    - `alive_at`: when the peer last responded to the leader, which shows that it can receive as well as send.
+    - `here_since`: since when it has responded without a break.
+    - `promise_seconds`: the length of the promises that it requests; 0 if it never did.
+    - `placed_at`: when a group was last placed on it. From then on it is expected to request promises.
+    - `unheld`: the groups for which it gets no lease, according to its last request.
+    - `process`: its newest known run.
+    - `offers`: the last offers of that run. `offers_version` is the newest version known to exist.
+    - `fitness`: its lowest fitness among the offers, or NO_CANDIDATE.
+    - `fitness_with_non_voters`: its fitness to lead a cluster that has non-voters.
     """
 
     heard_at: float = -math.inf
@@ -35,18 +36,21 @@ class Peer:
     offers: Offers | None = None
     offers_version: int = 0
     fitness: int = NO_CANDIDATE
-    fitness_among_guests: int = NO_CANDIDATE
+    fitness_with_non_voters: int = NO_CANDIDATE
     _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
 
     def record_contact(self, process: Process, now: float) -> bool:
-        """Note that a message of `process` was received now; return whether it is a new run."""
-        heard_before, self.heard_at = self.heard_at, now
+        """Record that a message of `process` was received now; return whether it is a new run."""
+        heard_before = self.heard_at
+        self.heard_at = now
         if process is self.process or process == self.process:  # nearly always the same object
             return False
         self._earlier_run = self.process, heard_before
-        self.process, self.alive_at = process, now
-        self.offers, self.offers_version = None, 0
-        self.fitness = self.fitness_among_guests = NO_CANDIDATE
+        self.process = process
+        self.alive_at = now
+        self.offers = None
+        self.offers_version = 0
+        self.fitness = self.fitness_with_non_voters = NO_CANDIDATE
         return True
 
     def find_last_contact(self, process: Process) -> float | None:
@@ -58,16 +62,18 @@ class Peer:
         """Record the peer's offers, unless newer ones are known; return whether it is new."""
         if self.offers is not None and offers.version <= self.offers.version:
             return False
-        self.offers, self.offers_version = offers, max(offers.version, self.offers_version)
-        self.fitness, self.fitness_among_guests = fitness_of(offers), fitness_of(offers, for_others=True)
+        self.offers = offers
+        self.offers_version = max(offers.version, self.offers_version)
+        self.fitness = fitness_of(offers)
+        self.fitness_with_non_voters = fitness_of(offers, for_others=True)
         return True
 
 
 def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
-    """Return a member's lowest fitness among its offers; NO_CANDIDATE if it is to lead nothing.
+    """Return a member's fitness to lead: the lowest fitness among its offers, or NO_CANDIDATE.
 
-    :param for_others: some members may hold and cannot lead. So every voter leads, also without anything to
-        hold, and is unfit only when it is unfit for all its offers.
+    :param for_others: the cluster has members that can hold but cannot lead. Then a voter can lead without offers, and
+        is unfit only if it is unfit for all its offers.
     """
     if offers is None or offers.is_leaving:
         return NO_CANDIDATE
@@ -76,7 +82,7 @@ def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
 
 
 class Peers(dict[str, Peer]):
-    """The other members, in configured order. A dict as it is: every heartbeat goes through it several times."""
+    """The other members, in configuration order. It is a plain dict, because each heartbeat reads it several times."""
 
     def set_names(self, names: Iterable[str]) -> None:
         """Keep the peers `names` from now on; peers that stay keep their state."""
@@ -93,10 +99,10 @@ class Peers(dict[str, Peer]):
         Skip members that have not answered since then, and non-candidates unless they lead `for_others`.
         """
         successors = list[tuple[bool, bool, int, int, str]]()
-        for place, name in enumerate(names):
+        for position, name in enumerate(names):
             peer = self[name]
-            fitness = peer.fitness_among_guests if for_others else peer.fitness
+            fitness = peer.fitness_with_non_voters if for_others else peer.fitness
             if fitness >= 0 and min(peer.heard_at, peer.alive_at) >= heard_since:
                 is_overloaded = peer.offers is not None and peer.offers.is_overloaded
-                successors.append((fitness == 0, is_overloaded, -fitness, place, name))
+                successors.append((fitness == 0, is_overloaded, -fitness, position, name))
         return tuple([successor[-1] for successor in sorted(successors)])

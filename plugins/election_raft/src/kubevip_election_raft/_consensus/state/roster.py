@@ -1,7 +1,8 @@
-"""The members of a group as one of them knows them: who votes, who is a guest, and the offers of each.
+"""One member's view of the cluster: the voters, the non-voters, and their offers.
 
-The log names the members. Until it does, they come from the configuration, and from the introductions of peers: a new
-member founds the group or learns of it, and a removed one learns of its removal. `introductions` has the rules.
+The log defines the members. Until it does, they come from the configuration and from the introductions of peers.
+Through introductions a new member bootstraps or discovers the cluster, and a removed member learns of its removal.
+`introductions` has the rules.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Intro
 
 
 class Roster:
-    """The voters and guests that the member `process` knows. Call `update` whenever the log names other ones.
+    """The voters and non-voters that the member `process` knows. Call `update` whenever the log changes them.
 
-    `records` are the voters, and `members` their names. `offers` are those of this member; `peers` has the others'.
-    `cluster` is what a Kubernetes API server knows about the members; the owner keeps it up to date.
+    `records` are the voters, and `members` are their names. `offers` are this member's offers; `peers` has those of the
+    other members. `cluster` is what a Kubernetes API server knows about the members; the caller keeps it up to date.
     The parameters are those of `Node`.
     """
 
@@ -35,52 +36,58 @@ class Roster:
         *,
         asks: bool,
         own: MemberRecord | None,
-        most_voters: int,
+        max_voters: int,
     ) -> None:
-        self.process, self.most_voters = process, most_voters
-        self._log, self._seeds, self._asks = log, seeds, asks
+        self.process = process
+        self.max_voters = max_voters
+        self._log = log
+        self._seeds = seeds
+        self._asks = asks
         self.members = tuple(record.name for record in seeds)
-        self.guests: Mapping[str, MemberRecord] = {}
-        self.peers, self.offers = Peers(), Offers(version=0)
+        self.non_voters: Mapping[str, MemberRecord] = {}
+        self.peers = Peers()
+        self.offers = Offers(version=0)
         self.introductions = Introductions(process, seeds, own)
         self.cluster = ClusterView()
         self.removed_by: str | None = None
         self._is_founder = any(it.name == process.name and it.disk_id == process.disk_id for it in log.agreed.members)
-        self._is_named = False  # as a voter, with this very disk, by the log of a member that may know more
+        self._is_named = False  # a peer's log lists this member as a voter, with its current disk
         self._newer: Introduction | None = None  # names newer members than the log of this member does
         self._newer_index = 0
         self.update()
 
     def update(self) -> None:
         """Adopt the members that the log names last, committed or not (Raft thesis 4.1)."""
-        own, (index, records) = self.process.name, self._log.members()
+        own = self.process.name
+        (index, records) = self._log.members()
         if index >= self._newer_index:
             self._newer = None
-        before = {*self.members, *self.guests}
+        before = {*self.members, *self.non_voters}
         self.records = self._newer.members if self._newer is not None else records or self._seeds
         self.members = tuple(record.name for record in self.records)
-        self._update_guests()
-        self.introductions.known = names = {*self.members, *self.guests}
+        self._update_non_voters()
+        self.introductions.known = names = {*self.members, *self.non_voters}
         if not self.is_new:
             self.introductions.forget(before - names)
         self._disk_ids = {record.name: record.disk_id for record in self.records}
-        if self.guests:  # a guest that lost its disk lost no vote; an outdated voter would lose guests from the log
-            outdated = [name for name in self.members if self.introductions.knows_guests(name) is False]
-            self._disk_ids |= dict.fromkeys(self.guests, 0) | dict.fromkeys(outdated, -1)
+        # a non-voter that lost its disk lost no vote; an outdated voter would lose non-voters from the log
+        if self.non_voters:
+            outdated = [name for name in self.members if self.introductions.supports_non_voters(name) is False]
+            self._disk_ids |= dict.fromkeys(self.non_voters, 0) | dict.fromkeys(outdated, -1)
         self.quorum = len(self.members) // 2 + 1
         self.other_voters = tuple([name for name in self.members if name != own])
         self.witnesses = frozenset(record.name for record in self.records if record.is_witness)
         self.possible_successors = [name for name in self.other_voters if name not in self.witnesses]
-        # Guests have nothing to say to one another.
-        self.peers.set_names((*self.other_voters, *self.guests) if self.is_member else self.other_voters)
+        # Non-voters do not connect to each other.
+        self.peers.set_names((*self.other_voters, *self.non_voters) if self.is_member else self.other_voters)
 
-    def _update_guests(self) -> None:
-        """Adopt the guests that the log names last, and this member itself where others say that it is one."""
-        said = self._newer.guests or () if self._newer is not None else ()
-        records = (*self._log.guests(), *[record for record in said if record.name == self.process.name])
+    def _update_non_voters(self) -> None:
+        """Adopt the newest non-voters from the log, and add this member if a peer reports it as a non-voter."""
+        reported = self._newer.guests or () if self._newer is not None else ()
+        records = (*self._log.non_voters(), *[record for record in reported if record.name == self.process.name])
         guests = {record.name: record for record in records if record.name not in self.members}
-        if [*guests.items()] != [*self.guests.items()]:
-            self.guests = guests
+        if [*guests.items()] != [*self.non_voters.items()]:
+            self.non_voters = guests
 
     # This member
 
@@ -90,9 +97,9 @@ class Roster:
         return self.process.name in self.members
 
     @property
-    def is_guest(self) -> bool:
-        """Whether this member is a guest, as far as it knows."""
-        return self.process.name in self.guests
+    def is_non_voter(self) -> bool:
+        """Whether this member is a non-voter, as far as it knows."""
+        return self.process.name in self.non_voters
 
     @property
     def is_new(self) -> bool:
@@ -101,7 +108,7 @@ class Roster:
 
     @property
     def is_behind(self) -> bool:
-        """Whether a peer has named newer members than the log of this member does."""
+        """Whether a peer has reported a newer list of members than this member's log has."""
         return self._newer is not None
 
     @property
@@ -112,13 +119,13 @@ class Roster:
 
     @property
     def membership(self) -> Membership:
-        """Whether this node is a member of its group, and if not, why."""
+        """Whether this node is a member of its cluster, and if not, why."""
         own = next((record for record in self.records if record.name == self.process.name), None)
         if self.removed_by is not None:
             return Membership.REMOVED
-        if self.is_guest:
-            return Membership.GUEST
-        if self.is_new and self.introductions.group is None:
+        if self.is_non_voter:
+            return Membership.NON_VOTER
+        if self.is_new and self.introductions.existing_cluster is None:
             return Membership.ASKS
         if own is None:
             return Membership.STRANGER
@@ -128,7 +135,7 @@ class Roster:
 
     @property
     def may_vote(self) -> bool:
-        """Whether every vote that this member has given is on its disk."""
+        """Whether this member may vote, which requires that every vote it has given is on its disk."""
         # A member that joins a later epoch votes for those that were kept: it has given no vote in that epoch.
         return self.membership is Membership.MEMBER or self.joins_epoch or self._is_named
 
@@ -139,12 +146,15 @@ class Roster:
 
     @property
     def leads_for_others(self) -> bool:
-        """Whether voters lead although they hold nothing: the holders are guests, or may have to become some."""
-        return bool(self.guests or self.most_voters)
+        """Whether voters run for leader even without offers, because the holders are or may become non-voters."""
+        return bool(self.non_voters or self.max_voters)
 
     @property
     def own_fitness(self) -> int:
-        """The fitness of this member to lead and to hold. A witness by the log has none, regardless of its own file."""
+        """This member's fitness to lead.
+
+        A member that the log lists as a witness has none, whatever its configuration.
+        """
         is_able = self.is_member and self.process.name not in self.witnesses
         return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
 
@@ -168,19 +178,19 @@ class Roster:
     @property
     def may_split(self) -> bool:
         """Whether subgroups may be offered: no voter is known to run a release without them."""
-        met = map(self.introductions.find, self.other_voters)
-        return all(it is None or it.introduction.knows_subgroups for it in met)
+        received = map(self.introductions.find, self.other_voters)
+        return all(it is None or it.introduction.knows_subgroups for it in received)
 
     def position_of(self, name: str) -> int:
         """Return the index of `name` among the voters; any other name comes last."""
         return self.members.index(name) if name in self.members else len(self.members)
 
     def is_known(self, sender: Process) -> bool:
-        """Return whether `sender` is the member of its name, and not one that lost its disk (or another machine)."""
+        """Return whether `sender` is a member, and has the disk id that is recorded for its name, if any."""
         return self._disk_ids.get(sender.name) in (0, sender.disk_id)
 
     def has_known_disk(self, sender: Process) -> bool:
-        """Return whether the log names this very `sender`, so that the entries on its disk count."""
+        """Return whether the log records the disk id of `sender`, so that its saved entries count."""
         return self._disk_ids.get(sender.name) == sender.disk_id
 
     def may_lead(self, sender: Process) -> bool:
@@ -195,7 +205,7 @@ class Roster:
         return all((it.name, it.disk_id) != sender.member for it in self._possible_voters)
 
     def is_of_other_cluster(self, introduction: Introduction) -> bool:
-        """Return whether the sender has state that names no disk of this cluster.
+        """Return whether the sender's state shares no disk id with this cluster.
 
         Reinstalled machines bootstrap such a cluster if they are a majority, and reach no member that has state.
         """
@@ -205,82 +215,85 @@ class Roster:
     # Introductions
 
     def introduce_to(self, peer: str = "") -> Introduction:
-        """Return the introduction that this member sends to `peer`; it says so if that peer is a guest."""
+        """Return the introduction that this member sends to `peer`; it says so if that peer is a non-voter."""
         own = self.introductions.own_record
-        # A leader may have lost the entry that made this member a voter, and then removed it as a guest.
-        is_doubtful = self.removed_by is not None or all(it.name != self.process.name for it in self.agreed_voters)
-        is_outside = not self.is_member or (is_doubtful and self.most_voters > 0)
+        # A leader may have lost the entry that made this member a voter, and then removed it as a non-voter.
+        may_be_removed = self.removed_by is not None or all(it.name != self.process.name for it in self.agreed_voters)
+        is_outside = not self.is_member or (may_be_removed and self.max_voters > 0)
         guests = (own,) if own is not None and is_outside else ()
         if self.is_new:
             return Introduction(has_state=False, members=self.introductions.listed, guests=guests, knows_subgroups=True)
-        if peer in self.guests and peer != self.process.name:
-            guests = (*guests, self.guests[peer])
+        if peer in self.non_voters and peer != self.process.name:
+            guests = (*guests, self.non_voters[peer])
         members = tuple(self.introductions.located(record) for record in self.records)
         index = self._log.agreed.members_index
         return Introduction(members=members, members_index=index, guests=guests, knows_subgroups=True)
 
-    def object_to(self, introduction: Introduction | None) -> str:
-        """Say why this member cannot work with the sender of `introduction`; "" if it can.
+    def check_compatibility(self, introduction: Introduction | None) -> str:
+        """Return why this member cannot work with the sender of `introduction`, or "" if it can.
 
-        A release that knows no guests would lose them from its log.
+        A release that does not support non-voters would drop them from its log.
         """
-        if not self.guests or (introduction is not None and introduction.guests is not None):
+        if not self.non_voters or (introduction is not None and introduction.guests is not None):
             return ""
         return "some members of this group do not vote, which that release does not know: install the one of the others"
 
-    def found_group(self, founders: tuple[MemberRecord, ...]) -> None:
-        """Begin the log with `founders` as its members, of which this member is one."""
-        self._log.found(founders)
+    def bootstrap(self, founders: tuple[MemberRecord, ...]) -> None:
+        """Initialize the log with `founders` as the members. This member is one of them."""
+        self._log.bootstrap(founders)
         self._is_founder = True
 
     def adopt_seeds(self, members: tuple[MemberRecord, ...]) -> bool:
-        """Hear the members of an existing group, as a new member; return whether they are other ones than before."""
-        # Others may have been replaced since, so they are heard with any disk id.
+        """As a new member, accept messages from the members of an existing cluster. Return whether they changed."""
+        # The other members may have been replaced since, so any disk id is accepted.
         seeds = tuple(it if it.name == self.process.name else evolve(it, disk_id=0) for it in members)
-        before, self._seeds = self._seeds, seeds
+        before = self._seeds
+        self._seeds = seeds
         return seeds != before
 
     def confirm_own_disk(self, introduction: Introduction) -> bool:
-        """Note if a peer's log names this member as a voter with its present disk; return whether that is new."""
+        """Record if a peer's log names this member as a voter with its present disk; return whether that is new."""
         if not introduction.names(self.process):
             return False
         if self.membership is Membership.DISK_UNKNOWN:
-            self._is_founder = True  # or as good as one: every vote this disk gave is on it
-        elif self.is_guest and not self._is_named:
+            self._is_founder = True  # equivalent to a founder: this disk has every vote that it gave
+        elif self.is_non_voter and not self._is_named:
             self._is_named = True  # the leader that appended the entry may need this vote to lead again (4.1)
         else:
             return False
         return True
 
-    def learn_removal(self, met: ReceivedIntroduction) -> bool:
-        """Note if a known peer has a newer list without this member; return whether that is new."""
-        is_removed = self._is_later(met) and not self._is_listed_by(met) and self.is_member
-        if self.removed_by is not None or not is_removed or not self.is_known(met.process):
+    def learn_removal(self, received: ReceivedIntroduction) -> bool:
+        """Record if a known peer has a newer list without this member; return whether that is new."""
+        is_removed = self._is_later(received) and not self._is_listed_by(received) and self.is_member
+        if self.removed_by is not None or not is_removed or not self.is_known(received.process):
             return False
-        self.removed_by = met.process.name
+        self.removed_by = received.process.name
         return True
 
-    def adopt_newer_members(self, met: ReceivedIntroduction) -> bool:
-        """Hear the members that `met` names, until a leader has updated the log; return whether they are new.
+    def adopt_newer_members(self, received: ReceivedIntroduction) -> bool:
+        """Use the newer list of members in `received` until a leader updates the log. Return whether it was adopted.
 
-        Thesis 4.1: a member follows a leader that its own list does not have. Here a member hears only listed peers, so
-        the member adopts the list, from a peer that has proven its name or is where it is known to be.
+        In Raft (thesis 4.1) a member follows a leader that is missing from its own list. Here a member accepts only
+        listed peers, so it has to adopt the list instead. The sender must have proven its name, or connected from its
+        known address.
         """
-        newer = met.introduction
-        may_return = self.is_guest or self.most_voters > 0  # it asks to be let in, and has to find the leader
-        is_newest = self._is_later(met) and newer.members_index >= self._newer_index
-        if not is_newest or not (may_return or self._is_listed_by(met)) or newer.members == self.records:
+        newer = received.introduction
+        may_return = self.is_non_voter or self.max_voters > 0  # it asks to be let in, and has to find the leader
+        is_newest = self._is_later(received) and newer.members_index >= self._newer_index
+        if not is_newest or not (may_return or self._is_listed_by(received)) or newer.members == self.records:
             return False
-        if not may_return and self.has_other_disk(met.process) and self.is_of_other_cluster(newer):
+        if not may_return and self.has_other_disk(received.process) and self.is_of_other_cluster(newer):
             return False  # the two logs have nothing in common
         addresses = {(record.name, record.address) for record in (*self.records, *self.introductions.listed)}
-        if met.source and (met.process.name, met.source) not in addresses:
+        if received.source and (received.process.name, received.source) not in addresses:
             return False
-        self._newer, self._newer_index = newer, newer.members_index
+        self._newer = newer
+        self._newer_index = newer.members_index
         return True
 
-    def _is_later(self, met: ReceivedIntroduction) -> bool:
-        return met.introduction.has_state and met.introduction.members_index > self._log.members()[0]
+    def _is_later(self, received: ReceivedIntroduction) -> bool:
+        return received.introduction.has_state and received.introduction.members_index > self._log.members()[0]
 
-    def _is_listed_by(self, met: ReceivedIntroduction) -> bool:
-        return any(record.name == self.process.name for record in met.introduction.records)
+    def _is_listed_by(self, received: ReceivedIntroduction) -> bool:
+        return any(record.name == self.process.name for record in received.introduction.records)

@@ -1,13 +1,13 @@
-"""Votes once a term, and promises each group to one process at a time.
+"""The voter of a member: it votes once in each term, and promises each group to one process at a time.
 
-A voter refuses votes and pre-votes without looking at terms while it hears a leader (stickiness, Raft thesis 4.2.3),
-and for one longest promise after its start. Its promises do not matter for a vote: leading is not holding.
+A voter refuses votes and pre-votes of any term while it hears from a leader (leader stickiness, Raft thesis 4.2.3), and
+after a start until its earlier promises have expired. Its current promises do not affect its vote, because leading and
+holding are independent. If `can_vote` is false the member does not vote, because it may have lost an earlier vote with
+its disk.
 
-A member that is not `is_entitled` does not vote: it may have lost an earlier vote with its disk.
-
-The only member of a group gives itself a long promise, and does not note that length on disk: after a restart it would
-have to keep silent for so long. Two rules make up for that. A voter that starts as the only member promises nothing to
-others for that length. And the length is saved together with the first entry that names another member.
+The only member of a cluster gives itself a long promise. It does not save that length, because it would then have to
+wait that long after every restart. Two rules keep this safe. A voter that starts as the only member promises nothing to
+other members for that length. And it saves the length with the first entry that names another member.
 """
 
 from __future__ import annotations
@@ -34,37 +34,40 @@ from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS
 
 
 class Voter:
-    """The voter in a member: its hard state, its promises, and whom it hears as leader."""
+    """One member's term, vote and promises, and the leader that it currently hears from."""
 
     def __init__(self, *, hard_state: HardState, log: Log, promise_seconds: float, now: float) -> None:
         self.hard_state = hard_state
         self._promise_seconds = promise_seconds
         self.silent_until = now + max(hard_state.promise_seconds, promise_seconds)
-        self.is_entitled = True
+        self.can_vote = True
         self.settles_at = self.silent_until  # see `settle`
-        self._long_ones: dict[float, float] = {}  # by each unusual length of promises, when the last of them ends
+        self._long_promise_ends: dict[
+            float, float
+        ] = {}  # by each unusual length of promises, when the last of them ends
         self.promises = Promises(silent_until=self.silent_until)
         self._log = log
         self._leader: str | None = None
         self._leader_heard_until = -math.inf
         self._alone_until = -math.inf  # the end of the last promise whose length is not on disk
         _, members = log.members()
-        if len(members) == 1 and not log.guests():
+        if len(members) == 1 and not log.non_voters():
             self._alone_until = now + ALONE_PROMISE_SECONDS
             self.promises.reserve(members[0].name, self._alone_until)
 
     def free_at(self, name: str) -> float:
-        """Return until when this voter gives `name` no vote; a time in the past if it may now."""
+        """Return until when this voter refuses to vote for `name`; a time in the past if it may vote now."""
         if self._leader is None or self._leader == name:
             return self.silent_until
         return max(self.silent_until, self._leader_heard_until)
 
     def record_leader(self, leader: str, seconds: float, now: float) -> None:
-        """Note that `leader` was heard; others are refused for `seconds`."""
-        self._leader, self._leader_heard_until = leader, now + seconds
+        """Record that `leader` was heard; others are refused for `seconds`."""
+        self._leader = leader
+        self._leader_heard_until = now + seconds
 
     def forget_leader(self) -> None:
-        """Note that there is no leader to stick to any more."""
+        """End leader stickiness, because the leader is gone."""
         self._leader = None
 
     def adopt(self, term: int) -> None:
@@ -73,29 +76,30 @@ class Voter:
 
     @property
     def longest_seconds(self) -> float:
-        """The longest promise, including the ones that follow a vote: saved with it, they need no save of their own."""
+        """The longest promise that this voter may give. It is saved with a vote, which spares a second save."""
         return max(self.hard_state.promise_seconds, self._promise_seconds)
 
     def settle(self, now: float) -> None:
-        """Note a shorter length when the last of the longer promises is over, also of an earlier run.
+        """Lower the promise length in the hard state once all longer promises have ended, including an earlier run's.
 
-        No sooner: a voter that starts again before that has to keep silent as long once more. A length that members
-        still ask for stays noted: those answers need no save of their own.
+        Lowering it sooner would be unsafe, because a voter that restarts must wait for those promises. A length that
+        members still request stays in the hard state, so that responses to them need no save.
         """
         if now < self.settles_at:
             return
-        self._long_ones = {seconds: until for seconds, until in self._long_ones.items() if until > now}
-        self.settles_at = min(self._long_ones.values(), default=math.inf)
-        longest = max(self._promise_seconds, self.promises.longest_deferred_seconds, *self._long_ones)
+        self._long_promise_ends = {seconds: until for seconds, until in self._long_promise_ends.items() if until > now}
+        self.settles_at = min(self._long_promise_ends.values(), default=math.inf)
+        longest = max(self._promise_seconds, self.promises.longest_deferred_seconds, *self._long_promise_ends)
         if self.hard_state.promise_seconds <= longest:
             return
-        if (left := self.promises.longest_left(now)) > longest:
+        left = self.promises.longest_left(now)
+        if left > longest:
             self.settles_at = now + left
         else:
             self.hard_state = evolve(self.hard_state, promise_seconds=longest)
 
     def resume(self, promised: Iterable[Promised], silent_until: float) -> None:
-        """Go on as the voter of the previous version."""
+        """Continue as the voter of the previous version."""
         self.silent_until = self.settles_at = silent_until
         self.promises.resume(promised, silent_until)
 
@@ -106,29 +110,29 @@ class Voter:
         )
 
     def pre_vote(self, request: PreVoteRequest, wait: float) -> PreVoteResponse:
-        """Say whether a vote would be given; nothing changes.
+        """Report whether a vote would be given; nothing changes.
 
         :param wait: for how long no vote is given to the candidate.
         """
-        is_current = self._log.is_behind(request.last_index, request.last_term)
+        is_up_to_date = self._log.is_not_ahead_of(request.last_index, request.last_term)
         return PreVoteResponse(
             term=self.hard_state.term,
             asked=request.term,
-            is_granted=self.is_entitled and wait == 0 and request.term > self.hard_state.term and is_current,
+            is_granted=self.can_vote and wait == 0 and request.term > self.hard_state.term and is_up_to_date,
             wait_seconds=wait,
         )
 
     def vote(self, name: str, request: VoteRequest, wait: float, offers: Offers | None) -> VoteResponse:
-        """Give or refuse the vote in the current term: first come, first served (3.4), to a log that has all (3.6.1).
+        """Give or refuse the vote of this term. The first candidate (3.4) with an up-to-date log (3.6.1) gets it.
 
         :param wait: for how long no vote is given to `name`.
         """
         is_granted = (
-            self.is_entitled
+            self.can_vote
             and wait == 0
             and request.term == self.hard_state.term
             and self.hard_state.vote in (None, name)
-            and self._log.is_behind(request.last_index, request.last_term)
+            and self._log.is_not_ahead_of(request.last_index, request.last_term)
         )
         if is_granted:
             self.hard_state = evolve(self.hard_state, vote=name, promise_seconds=self.longest_seconds)
@@ -152,23 +156,24 @@ class Voter:
     def promise_alone(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
-        """Give promises to this member itself while it is the only one; the disk need not know the length."""
+        """Give promises to this member itself while it is the only member, without saving their length."""
         self._alone_until = now + ALONE_PROMISE_SECONDS
         return self.promises.ask(process, request, agreed, now)
 
     def end_being_alone(self) -> None:
-        """Note the length of the promises that this member gave itself: the log names another member now."""
+        """Save the length of the promises that this member gave itself, because another member has joined."""
         if self._alone_until > -math.inf:
             self._note_length(ALONE_PROMISE_SECONDS, self._alone_until)
             self._alone_until = -math.inf
 
     def set_usual_seconds(self, seconds: float, now: float) -> None:
         """Use another length as the usual one. The disk keeps a longer one until those promises are over."""
-        self._promise_seconds, self.settles_at = seconds, max(now, self.silent_until)
+        self._promise_seconds = seconds
+        self.settles_at = max(now, self.silent_until)
 
     def _note_length(self, seconds: float, until: float) -> None:
         if seconds > self.hard_state.promise_seconds:
             self.hard_state = evolve(self.hard_state, promise_seconds=seconds)
         if seconds > self._promise_seconds:
-            self._long_ones[seconds] = max(until, self._long_ones.get(seconds, until))
+            self._long_promise_ends[seconds] = max(until, self._long_promise_ends.get(seconds, until))
             self.settles_at = max(min(self.settles_at, until), self.silent_until)

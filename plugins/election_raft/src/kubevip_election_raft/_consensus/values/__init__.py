@@ -1,1 +1,1 @@
-"""The values that the protocol is made of: entries of the log, messages, time spans, and the results of a step."""
+"""The values that the protocol is made of: entries of the log, messages, timing values, and the results of a step."""

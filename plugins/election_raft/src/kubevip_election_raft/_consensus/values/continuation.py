@@ -1,7 +1,7 @@
-"""The member's unsaved state that others count on: with it the next version of kubevip goes on as that member.
+"""The in-memory state of a member that the next version of kubevip needs in order to continue as the same member.
 
-It is made in the last moment of the previous version, and both run in the same process, one after the other. So to all
-others nothing happened but a pause. Times are readings of the clock that the node is given.
+The previous version creates it at the last moment of an upgrade. Both versions run in the same process, one after the
+other, so the peers see only a pause. Times are readings of the node's clock.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kubevip_election_raft._consensus.values.messages import Offers
 
 @frozen(kw_only=True)
 class Promised:
-    """A promise that this member gave as a voter; `until` None: it was released, and is not given again."""
+    """A promise that this member gave as a voter. If `until` is None, it was released, and is not given again."""
 
     group: str
     to: Process
@@ -26,12 +26,14 @@ class Promised:
 
 @frozen(kw_only=True)
 class Continuation:
-    """One member between two versions.
+    """The state of one member between two versions.
 
-    `commit`: up to where its log is agreed on. `round`: the last one in which it asked for promises. `silent_until`:
-    before that it gives no vote and no promise. `held_until`: until when it holds its groups, if it asks no more.
-    `promise_seconds`: for how long it asks others to promise, so that nobody takes it for dead.
-    `released`: by group, the newest grant under which it gave the group back.
+    - `commit`: its commit index.
+    - `round`: the last round in which it requested promises.
+    - `silent_until`: it gives no vote and no promise before this time.
+    - `held_until`: when its leases end, unless they are renewed.
+    - `promise_seconds`: the length of the promises that it requests, so that it does not count as dead meanwhile.
+    - `released`: for each group, the newest grant that it has released.
     """
 
     process: Process

@@ -1,6 +1,8 @@
-"""The entries of the replicated log, and the state that they add up to. Values only.
+"""The entries of the replicated log, and the state that results from them.
 
-The log says who *should* hold which group, and who is a member; promises decide who does hold.
+The log records the members, and which member *should* hold each group. Promises decide which member does hold it. These
+classes are sent and saved as JSON, so their names and fields are a released format. In that format, `guests` are the
+non-voting members.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECON
 
 
 def within(lowest: float, highest: float) -> Callable[[object, Attribute[Any], float], None]:
-    """Return a validator of numbers; one call, where two of attrs take five, as heartbeats are made of numbers."""
+    """Return a range validator. It takes one call where the attrs validators take five, which matters in heartbeats."""
 
     def check(_: object, field: Attribute[Any], value: float) -> None:
         if not lowest <= value <= highest:
@@ -31,10 +33,10 @@ HIGHEST_COUNT = 2**53
 COUNT = within(0, HIGHEST_COUNT)
 SECONDS = within(0.0, LONGEST_PROMISE_SECONDS)
 
-#: Metadata of fields that earlier releases do not know: they are neither sent nor saved while they say nothing.
+#: Marks a field that earlier releases do not know. The field is neither sent nor saved while it is empty.
 LEFT_OUT_WHEN_EMPTY = {"left_out_when_empty": True}
 
-#: Metadata of the first field of a class whose values come in long lists, and mostly differ in that field alone.
+#: Marks the first field of a class whose values come in long lists, and mostly differ only in that field.
 KEY = {"key": True}
 
 #: A member's incarnation is that of its process times this, plus how often the process has opened the election before.
@@ -49,10 +51,10 @@ Member = tuple[str, int]
 
 @frozen(kw_only=True)
 class Process:
-    """One run of one member: `incarnation` differs between any two runs of it, and a later run has a larger one.
+    """One run of one member. A later run has a larger `incarnation`.
 
-    `disk_id` is the number that its state file was made with; 0: none. Another disk id is another member of the same
-    name.
+    `disk_id` is a random number from the member's state file, or 0 if there is none. The same name with another disk id
+    is another member.
     """
 
     name: str
@@ -87,15 +89,15 @@ class Grant:
 
 @frozen(kw_only=True)
 class NoOp:
-    """Decides nothing; a leader begins its term with it (Raft thesis 6.4).
+    """The empty entry with which a leader begins its term (Raft thesis 6.4).
 
-    A leader commits only by entries of its own term (3.6.2).
+    A leader needs it because it can commit earlier entries only through an entry of its own term (3.6.2).
     """
 
 
 @frozen(kw_only=True)
 class Placed:
-    """`group` is to be held by `process`, or by nobody; `why` is a few words for people."""
+    """Assigns `group` to `process`, or to no process. `why` is a short reason for the operator."""
 
     group: str = field(metadata=KEY)
     process: Process | None
@@ -111,10 +113,11 @@ class Place:
 
 @frozen(kw_only=True)
 class MemberRecord:
-    """A member as the log knows it; `disk_id` 0: it was not heard yet, and any machine with the name may be it.
+    """A member as the log records it.
 
-    `address` and `port` are where it listens; empty and 0 where only names matter. `zone` and `is_control_plane` decide
-    who votes in a group that organizes itself (see `quorum`).
+    `disk_id` is 0 until the member is first heard from; any machine with that name is accepted until then. `address`
+    and `port` are where it listens; they are empty and 0 where only the name matters. A self-organizing cluster uses
+    `zone` and `is_control_plane` to choose its voters (see `quorum`).
     """
 
     name: str
@@ -137,9 +140,9 @@ class MemberRecord:
 
 @frozen(kw_only=True)
 class SetMembers:
-    """Sets the voters, from the moment at which it is in a member's log (Raft thesis 4.1).
+    """Sets the voters. It takes effect on a member as soon as it is in that member's log (Raft thesis 4.1).
 
-    Guests that it names vote from now on. `guests` voted before, and stay as guests.
+    A non-voter that is listed in `members` becomes a voter. `guests` are former voters that stay as non-voters.
     """
 
     members: tuple[MemberRecord, ...]
@@ -148,9 +151,9 @@ class SetMembers:
 
 @frozen(kw_only=True)
 class SetGuests:
-    """Adds `guests`, members that do not vote, or updates their records; `removed` are members no more.
+    """Adds or updates the non-voting members `guests`, and removes those in `removed`.
 
-    It changes no quorum, so nobody has to wait for it.
+    It does not change the quorum, so it needs no waiting period.
     """
 
     guests: tuple[MemberRecord, ...] = ()
@@ -175,9 +178,10 @@ class Entry:
 
     @cached_property
     def placements(self) -> Mapping[str, Placement | None]:
-        """By group, where this entry places it; None for nowhere. Neighbours that are placed alike share one object."""
+        """The new placement of each group in this entry, or None. Adjacent equal placements share one object."""
         placed = self.command.placed if isinstance(self.command, Place) else ()
-        grant, placements = self.grant, dict[str, Placement | None]()
+        grant = self.grant
+        placements = dict[str, Placement | None]()
         for (process, why), run in groupby(placed, attrgetter("process", "why")):
             placement = None if process is None else Placement(process=process, grant=grant, why=why)
             placements |= {it.group: placement for it in run}
@@ -195,10 +199,10 @@ class Placement:
 
 @frozen(kw_only=True)
 class GroupState:
-    """The sum of the committed entries: the intended holder of each group. Nobody holds a group that is not there.
+    """The result of applying the committed entries: the members, and the intended holder of each group.
 
-    `members` vote. They were set by the entry `members_index`; none, by index 0, while they are those of the
-    configuration. `guests` are the other members.
+    A group without a placement has no holder. `members` are the voters, set by the entry at `members_index`. While the
+    configuration still defines the voters, `members` is empty and the index is 0. `guests` are the non-voters.
     """
 
     placements: Mapping[str, Placement] = field(factory=dict[str, Placement])
@@ -208,12 +212,15 @@ class GroupState:
 
     def after(self, entries: Iterable[Entry]) -> GroupState:
         """Return the state with `entries` applied, in their order."""
-        placements, members, members_index = dict(self.placements), self.members, self.members_index
+        placements = dict(self.placements)
+        members = self.members
+        members_index = self.members_index
         guests = self.guests
         for entry in entries:
             match entry.command:
                 case SetMembers():
-                    members, members_index = entry.command.members, entry.index
+                    members = entry.command.members
+                    members_index = entry.index
                     guests = _merge(guests, entry.command.guests, {record.name for record in members})
                 case SetGuests():
                     guests = _merge(guests, entry.command.guests, entry.command.removed)
@@ -229,7 +236,7 @@ class GroupState:
 
 @frozen(kw_only=True)
 class Snapshot:
-    """The state up to and with the entry `index` of `term`, in the place of the entries themselves (thesis 5)."""
+    """The state up to and including the entry `index` of `term`. It replaces those entries (Raft thesis 5)."""
 
     index: int = field(default=0, validator=COUNT)
     term: int = field(default=0, validator=COUNT)
@@ -238,10 +245,11 @@ class Snapshot:
 
 @frozen(kw_only=True)
 class HardState:
-    """Term and vote. They are on disk before a message leaves that depends on them (Raft thesis 3.8).
+    """The term and the vote. A member saves them before it sends a message that depends on them (thesis 3.8).
 
-    `promise_seconds` is the longest promise that this member may have given; for so long it keeps silent after a start.
-    `disk_id` is drawn when the file is made. `epoch` grows when the group is recovered after the loss of a majority.
+    `promise_seconds` is the longest promise that this member may have given. After a start, the member neither votes
+    nor promises for that long. `disk_id` is chosen at random when the file is created. `epoch` grows when the cluster
+    is recovered after losing its quorum.
     """
 
     term: int = field(default=0, validator=COUNT)

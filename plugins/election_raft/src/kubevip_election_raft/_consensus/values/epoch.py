@@ -1,14 +1,16 @@
-"""Epochs: how a group whose majority is lost for good goes on without it, and how the old members join it again.
+"""Epochs let a cluster continue after it has permanently lost its quorum, and let the old members rejoin.
 
-The first epoch is 0. `recovered` begins the next one, with members that a human named, from the state on the disk of
-one of them; every frame bears the epoch of its sender. A member that hears of a later epoch than its own was given up:
-it holds nothing any more, keeps its old state aside, and goes on as `joining`: without a vote, and without ever
-standing, until a member of the later epoch sends it the list of members. A member without state may have been part of
-the later epoch already, with a disk that it lost: it takes over the epoch alone, and asks as every newcomer does. So of
-two epochs only the later one goes on as soon as they hear each other; before that only the word of the human stands
-between them.
+The first epoch is 0. `recovered` starts the next epoch from the state of one member, with the voters that an operator
+names. Every frame carries the epoch of its sender.
 
-No two recoveries make the same epoch, so that of two by mistake one wins.
+A member that hears of a later epoch releases everything, moves its old state aside, and continues with the state from
+`joining`. It is not a member, and does not run for leader, until a member of the later epoch sends it the list of
+members. A member without state may already have been in the later epoch with a disk that it has lost. So it adopts only
+the epoch number, and then proceeds like any new member.
+
+As soon as two epochs can reach each other, only the later one continues. Until then, only the operator's assurance that
+the old members are off prevents split brain. Each recovery produces a different epoch, so if two recoveries happen by
+mistake, one of them wins.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.values.entries import HardState, MemberRecord, Saved, Snapshot
 
-#: An epoch is so many times the number of recoveries before it, plus a number by chance.
+#: An epoch is the number of recoveries times this step, plus a random number below the step.
 EPOCH_STEP = 2**20
 
 
@@ -30,20 +32,19 @@ def count_of(epoch: int) -> int:
 
 
 def members_of(saved: Saved) -> tuple[MemberRecord, ...]:
-    """Return the members that a state names last, committed or not; none when it names none."""
+    """Return the newest voters in a saved state, committed or not; empty if the state has none."""
     state = saved.snapshot.state.after(saved.entries)
     return state.members
 
 
 def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> Saved:
-    """Return the state with which the member `own` goes on in the next epoch, in which only `keep` vote.
+    """Return the state with which the member `own` starts the next epoch, in which only `keep` vote.
 
-    Of guests each may be kept as one that votes, `own` included; the others stay guests.
+    `keep` may include non-voters, which become voters. The remaining non-voters stay. The whole log of `own` counts as
+    committed, because no member is left that could contradict it. The other members in `keep` join without their old
+    state.
 
-    Its whole log counts as agreed from now on: nobody is left who could say otherwise. The other members of `keep` join
-    it without their old state.
-
-    :raises ValueError: when `keep` lacks `own`, or names a non-member; the text says which.
+    :raises ValueError: when `keep` lacks `own`, or names a non-member.
     """
     before = saved.snapshot.state.after(saved.entries)
     records = (*before.members, *before.guests)
@@ -52,15 +53,17 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
         raise ValueError("its state names no members: the group never had a leader, and there is nothing to recover")
     if own not in keep:
         raise ValueError(f"this is {own}, which has to be among those that are kept")
-    if unknown := sorted(set(keep) - set(names)):
+    unknown = sorted(set(keep) - set(names))
+    if unknown:
         raise ValueError(f"{', '.join(unknown)}: no member (members: {', '.join(names)})")
-    # The state on a guest's disk counts from now on, even if the log names another disk.
+    # The state on a non-voter's disk counts from now on, even if the log names another disk.
     disk_id = next((record.disk_id for record in before.members if record.name == own), saved.hard_state.disk_id)
     kept = tuple(evolve(it, disk_id=disk_id if it.name == own else 0) for it in records if it.name in keep)
     guests = tuple(record for record in before.guests if record.name not in keep)
     last_index = saved.entries[-1].index if saved.entries else saved.snapshot.index
     last_term = saved.entries[-1].term if saved.entries else saved.snapshot.term
-    index, term = last_index + 1, max(saved.hard_state.term, last_term) + 1
+    index = last_index + 1
+    term = max(saved.hard_state.term, last_term) + 1
     state = evolve(before, members=kept, members_index=index, guests=guests)
     epoch = (count_of(saved.hard_state.epoch) + 1) * EPOCH_STEP + rng.randrange(EPOCH_STEP)
     return Saved(
@@ -70,7 +73,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
 
 
 def without_state(saved: Saved, *, epoch: int = 0) -> Saved:
-    """Return the state with which a member starts again as a newcomer. It still keeps silent for its promises.
+    """Return the state with which a member restarts as a new member. It still waits for its old promises to end.
 
     :param epoch: the epoch to join, if it is later than the member's own.
     """
@@ -79,10 +82,10 @@ def without_state(saved: Saved, *, epoch: int = 0) -> Saved:
 
 
 def joining(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecord]) -> Saved:
-    """Return the state with which `own` waits to be taken into `epoch`: it hears `known`, and is no member itself.
+    """Return the state with which `own` waits to join `epoch`: it accepts `known` as peers, but is not a member.
 
-    Its possible promises are still heeded: it keeps silent for as long as before. Without any state it knows nobody
-    afterwards either, and asks.
+    The member still waits for its old promises to end. If it had no list of members, it gets none, and proceeds like a
+    new member.
     """
     waiting = HardState(promise_seconds=saved.hard_state.promise_seconds, epoch=epoch)
     if not members_of(saved):

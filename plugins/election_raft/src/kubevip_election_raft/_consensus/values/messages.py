@@ -1,7 +1,7 @@
-"""The messages between members. Values only; nothing here decides anything.
+"""The messages that members exchange. Their names and fields are a released wire format.
 
-The names are those of the Raft thesis (Ongaro 2014) where it has one. `Promise...` and `Release` are this project's
-own: they carry who may hold an address, which is not the same as who leads.
+Names follow the Raft thesis (Ongaro 2014) where it has one. `Promise...` and `Release` are specific to kubevip. They
+decide which member may hold an address, which is independent of which member leads.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kubevip_election_raft._consensus.values.subgroups import parent_of
 
 __all__ = ["Entry", "Grant", "HardState", "Process", "Snapshot"]
 
-#: Fitness of a member that has no candidate: it votes, and leads only when nobody else does.
+#: The fitness of a member that offers to hold no group. Such a member votes, and leads only as a last resort.
 NO_CANDIDATE = -1
 
 _FITNESS = within(NO_CANDIDATE, 100)
@@ -39,12 +39,15 @@ _FITNESS = within(NO_CANDIDATE, 100)
 
 @frozen(kw_only=True)
 class Introduction:
-    """Introduces a member to each peer it meets, before any other message.
+    """The first message to each peer. It tells the peer what the sender knows about the cluster.
 
-    `has_state`: it was part of a group, so there is one. Then `members` are those that its log names last, and
-    `members_index` is the newest entry that set them and is known to be agreed on; otherwise `members` are those that
-    its configuration lists. `guests` are the sender and the receiver, as far as they do not vote; None: the sender runs
-    a release that knows no guests. `knows_subgroups`: as a voter it keeps parents and subgroups apart.
+    If `has_state` is true, the sender has been part of a cluster. Then `members` is the newest list in its log, and
+    `members_index` is the newest committed entry that set the members. Otherwise `members` is the list in its
+    configuration.
+
+    `guests` has the records of the sender and the receiver if they are non-voters. It is None if the sender's release
+    does not support non-voters. `knows_subgroups` means that the sender never promises a parent and one of its
+    subgroups to different processes.
     """
 
     has_state: bool = True
@@ -59,7 +62,7 @@ class Introduction:
         return (*self.members, *(self.guests or ()))
 
     def names(self, process: Process) -> bool:
-        """Return whether the group has `process` as a member, with the very disk that it has."""
+        """Return whether the sender's log lists `process` as a voter, with its current disk id."""
         return self.has_state and any(
             record.name == process.name and record.disk_id == process.disk_id for record in self.members
         )
@@ -78,9 +81,9 @@ class Claim:
 
 @frozen(kw_only=True)
 class Refusal:
-    """A group that is not promised; `wait_seconds` says for how long the voter is bound to another process.
+    """A group that the voter does not promise. `wait_seconds` is the time until a conflicting promise ends.
 
-    Without a wait the grant is not good any more: a newer one is known.
+    If `wait_seconds` is 0, the grant is outdated: the voter knows a newer grant.
     """
 
     group: str = field(metadata=KEY)
@@ -89,11 +92,12 @@ class Refusal:
 
 @frozen(kw_only=True)
 class PromiseRequest:
-    """Asks a voter to promise the sender that nobody else gets `claims` for `seconds` from receipt.
+    """Asks a voter to promise `claims` to the sender, and to no other process, for `seconds` from receipt.
 
-    It names all groups that the sender holds or is to hold. `round` counts up within a process; an answer names it,
-    because only the time of *sending* counts for the sender. `unheld` are the claimed groups for which the sender has
-    had no lease for a while; the leader places them elsewhere. A request without claims only tests the voters.
+    `claims` has all groups that the sender holds or should hold. `round` increases with each request of a process. The
+    response repeats it, because the sender counts its lease from the time of *sending*. `unheld` are claimed groups
+    that have had no lease for a while; the leader places them elsewhere. A request without claims only probes the
+    voter.
     """
 
     round: int = field(validator=COUNT)
@@ -104,10 +108,10 @@ class PromiseRequest:
 
 @frozen(kw_only=True)
 class PromiseResponse:
-    """Answers the request of `round` of the process with `incarnation`: all its claims are promised but `refused`.
+    """Promises all claims of the request `round` of the process `incarnation`, except those in `refused`.
 
-    `members_index` is the index of the entry that set the members, as the voter knows them. `disk_id` is that of the
-    process, because answers are sent by name, and two machines may have one name. Earlier releases leave it out.
+    `members_index` is the entry that set the members in the voter's log. `disk_id` identifies the requesting process,
+    because responses are addressed by name and two machines may share a name. Earlier releases omit it.
     """
 
     round: int = field(validator=COUNT)
@@ -123,17 +127,17 @@ class PromiseResponse:
 
 @frozen(kw_only=True)
 class Release:
-    """The sender holds nothing of `claims` any more and never will again under these grants or older ones."""
+    """Reports that the sender has given up `claims`, and will never hold them again under these or older grants."""
 
     claims: tuple[Claim, ...]
 
 
 @frozen(kw_only=True)
 class Goodbye:
-    """The sending process is dead, and none of its addresses is up.
+    """Reports that the sending process is dead, and that all its addresses are down.
 
-    Only its keeper says this, in its name, after it made sure. It ends the promises to that one incarnation, and
-    nothing that it sent before is taken any more. It is no vote, and has no term.
+    Only the keeper (the parent process) sends it, after it has verified both facts. It ends the promises to that
+    incarnation, and the receiver ignores any further message from it. A goodbye is not a vote, and has no term.
     """
 
 
@@ -142,12 +146,13 @@ class Goodbye:
 
 @frozen(kw_only=True)
 class Offer:
-    """A group that a member would hold: how fit it is, 0 (unfit) to 100, and which members the group prefers.
+    """A member's offer to hold a group, with its fitness from 0 (unfit) to 100.
 
-    `prefer`: names of members, best first. `fail_back_seconds`: how long a preferred member must be there before the
-    group returns to it; None for never. `weight`: how much of a load the group is, beside others. `spent`: it was
-    placed here by this grant, which was given back since: only a new decision makes this process hold it.
-    `is_drained`: the fitness is 0 on purpose; that changes only the reason that a move gets.
+    - `weight`: the load of the group, relative to other groups.
+    - `prefer`: the names of the preferred members, best first.
+    - `fail_back_seconds`: how long a preferred member must be up before the group returns to it; None for never.
+    - `spent`: a grant that the member has already released. The member needs a new grant to hold the group again.
+    - `is_drained`: the fitness is 0 on purpose. This changes only the reason that is reported for a move.
     """
 
     group: str = field(metadata=KEY)
@@ -161,7 +166,10 @@ class Offer:
 
 @frozen(kw_only=True)
 class SplitOffers:
-    """The `parents` of the subgroups that a member offers, and both ways to read its offers; empty without any."""
+    """The parents of the subgroups that a member offers, and its offers without the one or the other kind.
+
+    All fields are empty if the member offers no subgroups.
+    """
 
     parents: frozenset[str] = frozenset()
     without_parents: Mapping[str, Offer] = field(factory=dict[str, Offer])
@@ -170,11 +178,12 @@ class SplitOffers:
 
 @frozen(kw_only=True)
 class Offers:
-    """All offers of the sending process; `version` counts up as it changes.
+    """All offers of the sending process. `version` increases with each change.
 
-    `is_leaving`: it keeps only the groups that no other member takes. `request`, unless it is 0, is repeated by the
-    answer. `is_overloaded`: it cannot keep up, or its disk cannot, so it gets groups only as a last resort or by
-    `move`. `lacks_quorum`: it hears the leader, but too few voters answer its requests, so it could hold nothing.
+    - `is_leaving`: the member wants to keep only the groups that no other member takes.
+    - `request`: if not 0, the leader responds and repeats this number.
+    - `is_overloaded`: the member or its disk is too slow. It gets groups only as a last resort, or through `move`.
+    - `lacks_quorum`: the member hears the leader, but too few voters respond to it, so it could not get a lease.
     """
 
     version: int = field(validator=COUNT)
@@ -209,9 +218,9 @@ class Offers:
 
 @frozen(kw_only=True)
 class OffersResponse:
-    """Answers offers with a `request`: so many groups stay where they are, because nobody else takes them.
+    """The response to `Offers` with a `request`. `kept` is the number of groups that no other member takes.
 
-    `passes_vote`: the quorum needs the sender of the offers, so it has to stay until it has lost its vote.
+    `passes_vote` means that the quorum needs the stopping member, which must stay until it is no longer a voter.
     """
 
     request: int = field(validator=COUNT)
@@ -230,9 +239,9 @@ class MoveRequest:
 
 @frozen(kw_only=True)
 class MoveResponse:
-    """Answers a move request; `refusal` is empty when the leader has placed the group there.
+    """The response to a `MoveRequest`. `refusal` is empty if the leader has placed the group as requested.
 
-    `wait_seconds` of a refusal: it is worth another request after that time.
+    If `wait_seconds` is above 0, the sender may retry after that time.
     """
 
     request: int = field(validator=COUNT)
@@ -295,9 +304,10 @@ class PreVoteResponse:
 
 @frozen(kw_only=True)
 class VoteRequest:
-    """Asks for a vote in `term`; `last_index` and `last_term` are those of the sender's log.
+    """Asks for a vote in `term`. `last_index` and `last_term` describe the sender's log.
 
-    `is_succession`: the leader is gone by its own word or its keeper's, so nobody needs to stick to it (4.2.3).
+    `is_succession` means that the leader has resigned or its keeper sent a goodbye, so leader stickiness does not apply
+    (4.2.3).
     """
 
     term: int = field(validator=COUNT)
@@ -322,9 +332,9 @@ class VoteResponse:
 
 @frozen(kw_only=True)
 class TimeoutNow:
-    """The leader of `term` leads no more; `successor` stands at once (Raft thesis 3.10), the others after it.
+    """Reports that the leader of `term` resigns. `successor` starts an election at once (Raft thesis 3.10).
 
-    The sender keeps its groups: leading is not holding. `why` is a few words for people.
+    The sender keeps its groups, because holding is independent of leading. `why` is a short reason for the operator.
     """
 
     term: int = field(validator=COUNT)
@@ -337,11 +347,11 @@ class TimeoutNow:
 
 @frozen(kw_only=True)
 class AppendEntries:
-    """The leader of `term` lives: appends `entries` after the one that it names, and names the commit index (3.5).
+    """Replicates `entries` and the commit index (3.5). It is also the leader's heartbeat.
 
-    It is the heartbeat as well. `round` counts up within a leadership and is repeated by the answer; for `seconds` from
-    receipt the receiver votes for nobody else. `successors` are named in order. `unknown` are the members whose offers
-    the leader does not know.
+    `round` increases within a term, and the response repeats it. The receiver votes for no other member for `seconds`
+    from receipt. `successors` are the members that should lead next, best first. `unknown` are the members whose offers
+    the leader lacks.
     """
 
     term: int = field(validator=COUNT)
@@ -357,9 +367,9 @@ class AppendEntries:
 
 @frozen(kw_only=True)
 class InstallSnapshot:
-    """The leader of `term` lives, and its log does not reach back to where the receiver's ends: the state itself (5.3).
+    """Sends the whole state to a follower that needs entries which the leader has compacted (5.3).
 
-    `round`, `seconds` and `successors` as in AppendEntries.
+    `round`, `seconds` and `successors` are as in `AppendEntries`.
     """
 
     term: int = field(validator=COUNT)
@@ -371,11 +381,12 @@ class InstallSnapshot:
 
 @frozen(kw_only=True)
 class AppendResponse:
-    """Answers entries or a snapshot with the sender's own term.
+    """The response to `AppendEntries` or `InstallSnapshot`, with the follower's own term.
 
-    `matched`: up to here its log is the leader's; None for a refusal, with the place to try next (`hint_index`,
-    `hint_term`) unless the request was of an older term. `offers_version` is the version of the sender's offers.
-    `promise_seconds`: the longest promise that the sender may have given, when that is longer than the leader's own.
+    `matched` is the last index that matches the leader's log, or None for a rejection. A rejection has the position to
+    try next in `hint_index` and `hint_term`, unless the request had an old term. `offers_version` is the version of the
+    follower's offers. `promise_seconds` is the longest promise that the follower may have given, if that is longer than
+    the leader's.
     """
 
     term: int = field(validator=COUNT)

@@ -1,6 +1,6 @@
-"""The values that a node returns: data to persist, messages to send, and its state.
+"""The values that a node returns: data to save, messages to send, and its current state.
 
-The values that each heartbeat makes anew are named tuples, which cost a third of a frozen class.
+The values that are created for each heartbeat are named tuples, which cost a third of a frozen attrs class.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ class Role(enum.Enum):
 
 
 @frozen(kw_only=True)
-class Takeover:
-    """Explains to people how a process came to hold a group.
+class Failover:
+    """Describes, for reports, how a process came to hold a group.
 
-    `silent_since`: when the holder before was last heard, or let go; None if there was none or it is not known.
-    `stood_at`: when this member began to ask for the votes or promises that it needed.
+    `silent_since` is when the previous holder was last heard from or released the group; None if that is unknown.
+    `stood_at` is when this member started to request the votes or promises that it needed.
     """
 
     why: str
@@ -40,7 +40,7 @@ class Takeover:
 
 @define(kw_only=True, eq=False)
 class Lease:
-    """Until when nobody else can hold; `is_shared`: by many groups, and moved for all of them at each renewal."""
+    """The time until which no other process can hold. A shared lease covers many groups, and is renewed in place."""
 
     until: float
     is_shared: bool = False
@@ -48,12 +48,12 @@ class Lease:
 
 @frozen(kw_only=True)
 class Holding:
-    """A group that this process may hold; `tenure` counts up, within the process, each time that it holds anew."""
+    """A group that this process may hold. `tenure` increases each time the process starts to hold."""
 
     grant: Grant
     lease: Lease
     tenure: int
-    takeover: Takeover
+    failover: Failover
 
     @property
     def until(self) -> float:
@@ -63,15 +63,17 @@ class Holding:
 
 @frozen(kw_only=True)
 class SoftState:
-    """The state of a member that is not kept on disk.
+    """The state of a member that is not saved to disk.
 
-    `holdings`: the groups that it holds; an entry may have run out. `leaving`: the groups that it must withdraw and
-    then release for another holder, each with the time until which nobody else can hold it. `agreed`: the intended
-    holder of each group, as far as it knows. The three are new objects when they change, and so is the whole. `until`
-    is the end of the lease that holdings share, or else the last one of them; its renewal changes no holding.
+    - `holdings`: the groups that the member holds. A lease in it may have expired.
+    - `leaving`: the groups that it must withdraw and then release for another holder.
+    - `agreed`: the committed state, with the intended holder of each group.
+    - `until`: the end of the shared lease, or else of the last individual lease. A renewal changes only this field.
+    - `members` and `non_voters`: the newest lists in the log, committed or not.
+    - `introduction_count`: how many introductions the member has received.
 
-    `members` are those that vote, as the log names them last, agreed on or not, and `guests` the others by name; `met`
-    counts the introductions.
+    `holdings`, `leaving`, `agreed` and the state itself are replaced when they change, so callers can compare by
+    identity.
     """
 
     role: Role
@@ -82,8 +84,8 @@ class SoftState:
     agreed: GroupState
     until: float = -math.inf
     members: tuple[MemberRecord, ...] = ()
-    guests: Mapping[str, MemberRecord] = field(factory=dict[str, MemberRecord])
-    met: int = 0
+    non_voters: Mapping[str, MemberRecord] = field(factory=dict[str, MemberRecord])
+    introduction_count: int = 0
 
 
 class Outgoing(NamedTuple):
@@ -94,11 +96,10 @@ class Outgoing(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """The caller's work after a step: send `early`, persist, report it to the node, then send `messages`.
+    """The caller's work after a step: send `early`, save the data, send `messages`, and call `Node.saved`.
 
-    `early` are the messages that need not wait for this member's disk, because only others count on it (Raft thesis
-    10.2.1). `entries` replace the entries on disk from the index of the first of them on; a `snapshot` replaces all of
-    it.
+    `early` are the messages that do not depend on this member's disk (Raft thesis 10.2.1). `entries` replace the
+    entries on disk from their first index on. A `snapshot` replaces the whole log.
     """
 
     early: tuple[Outgoing, ...] = ()

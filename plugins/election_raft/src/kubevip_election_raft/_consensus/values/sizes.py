@@ -2,74 +2,84 @@
 
 # Offering groups
 
-#: A member stands for no more: each heartbeat names every group that is held, and writing and reading so many takes a
-#: good part of its 50 ms. Any message about them fits into a frame.
-MOST_GROUPS = 3000
+#: The maximum number of groups per member. A heartbeat names every held group, and encoding this many takes a large
+#: part of its 50 ms. Any message about this many groups fits into a frame.
+MAX_GROUPS = 3000
 
-#: This member's offers are sent again no sooner than after so long for each group: at the start groups come one by one,
-#: and sending all offers costs a good part of that time, here and at every peer.
+#: The minimum pause, per group, before a member sends its offers again. At startup groups arrive one by one, and each
+#: sending of all offers costs this member and every peer a large part of that time.
 OFFER_SECONDS_PER_GROUP = 1e-4
 
-#: While more than a few groups come in so short a time, this member is busy starting them. It offers them afterwards,
-#: when it has the time to keep a lease.
-FEW_STARTING_GROUPS, GATHER_SECONDS = 4, 0.02
+#: While more groups than this arrive within GATHER_SECONDS, the member is busy starting them. It offers them
+#: afterwards, when it has time to keep a lease.
+FEW_STARTING_GROUPS = 4
+GATHER_SECONDS = 0.02
 
-#: A leader that stops with more groups resigns once the others have taken over. It is busy for seconds then, and would
-#: take punctual members for silent.
-MANY_GROUPS, TAKEOVER_SECONDS = 100, 0.2
+#: A stopping leader with more groups than this resigns FAILOVER_SECONDS after its groups have moved. It is then busy
+#: for seconds, and would mistake healthy members for silent ones.
+MANY_GROUPS = 100
+FAILOVER_SECONDS = 0.2
 
-#: So many candidacies get their reports in one turn of the event loop.
-REPORTS_PER_TURN = 128
+#: The number of candidacies that get their reports in one iteration of the event loop.
+REPORTS_PER_ITERATION = 128
 
 # Messages and the log
 
-#: A vote carries the voter's offers, unless they are more: a vote is not to wait for them. Then the voter sends them to
-#: all others beforehand, whenever they change.
+#: A vote carries the voter's offers up to this number, because more would delay the vote. A voter with more offers
+#: sends them to all other voters in advance, whenever they change.
 OFFERS_PER_VOTE = 64
 
-#: So many committed entries become a snapshot, or fewer that place so many groups: a full file is written anew.
-MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS = 256, 8192
+#: The log is compacted at this many committed entries, or when they place MAX_COMMITTED_GROUPS groups.
+MAX_COMMITTED_ENTRIES = 256
+MAX_COMMITTED_GROUPS = 8192
 
-#: Entries in one message, and groups that they place; more follow when they are answered.
-ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE = 32, 1024
+#: The limits on the entries in one message, and on the groups that they place. More follow after the response.
+ENTRIES_PER_MESSAGE = 32
+GROUPS_PER_MESSAGE = 1024
 
-#: A new leader asks so many guests at once for their offers: each may have thousands to read.
-GUESTS_ASKED_AT_ONCE = 8
+#: A new leader asks only this many non-voters at a time for their offers, because each may send thousands.
+NON_VOTERS_ASKED_AT_ONCE = 8
 
 # Placing groups
 
 #: Groups in one entry of the log; more go into several.
 GROUPS_PER_ENTRY = 256
 
-#: So many are placed at once among a few members, in a few milliseconds; the others follow when messages were taken
-#: that came meanwhile. Among many members they are fewer, as each of these is looked at for each group.
-MOST_AT_ONCE, FEW_MEMBERS = 1024, 3
+#: The number of groups that one step places among FEW_MEMBERS members, which takes a few milliseconds. The rest follow
+#: after pending messages are handled. With more members the limit is lower, because each member is considered for each
+#: group.
+MAX_AT_ONCE = 1024
+FEW_MEMBERS = 3
 
-#: Members need different times to start many groups, and the fastest would get all. So more than a few new groups wait
-#: for the other members, so much longer for each.
-FEW_NEW_GROUPS, SETTLE_SECONDS_PER_GROUP = 100, 0.001
+#: Members start many groups at different speeds, and the fastest member would get all of them. So if there are more new
+#: groups than this, the leader waits an extra SETTLE_SECONDS_PER_GROUP for each.
+FEW_NEW_GROUPS = 100
+SETTLE_SECONDS_PER_GROUP = 0.001
 
-#: While the old holder still answers for its groups, so many of them move at a time: an address is then silent only for
-#: the time that its own part takes. Groups that were never placed are shared by all members, so their parts are larger.
-GROUPS_PER_PART, NEW_GROUPS_PER_PART = 64, 128
+#: While the old holder still serves its groups, they move in batches of this size, so that an address is down only
+#: while its own batch moves. Batches of new groups are larger, because they are shared among all members.
+GROUPS_PER_BATCH = 64
+NEW_GROUPS_PER_BATCH = 128
 
-#: Fewer groups move in smaller parts: in so many parts at most, with so many groups in each at least.
-MOST_SMALL_PARTS, SMALLEST_PART = 16, 16
+#: Fewer groups move in smaller batches: at most this many batches, of at least MIN_BATCH_SIZE groups.
+MAX_SMALL_BATCHES = 16
+MIN_BATCH_SIZE = 16
 
-#: The time from one part to the next.
-PART_SECONDS = 0.035
+#: The interval between two batches.
+BATCH_SECONDS = 0.035
 
-#: So many offers are looked at in one go, in a few milliseconds, and so long is the pause after that.
-MOST_LOOKS, PAUSE_SECONDS = 3000, 0.5
+#: Rebalancing examines this many offers in one step, which takes a few milliseconds, and then pauses for PAUSE_SECONDS.
+MAX_OFFERS_PER_STEP = 3000
+PAUSE_SECONDS = 0.5
 
 # Promises
 
-#: An answer that refuses more groups is used only if it is needed.
+#: A response that refuses more groups than this is used only if the quorum needs it.
 FEW_REFUSALS = 64
 
-#: Promises that are over are forgotten each time that there are so many more records.
+#: A voter discards expired promises each time its records have grown by this number.
 FEW_RECORDS = 64
 
-#: A request that waits for many groups is answered again no sooner than after so long for each of them: they may be
-#: released one by one, and each answer is about all.
+#: The minimum pause, per refused group, before a voter responds to a deferred request again. The groups may be released
+#: one by one, and each response covers all of them.
 ANSWER_SECONDS_PER_CLAIM = 2e-6

@@ -1,20 +1,16 @@
-"""The time spans of the protocol, and the rules between them.
-
-All follow from two: how often the leader speaks, and for how long a voter promises.
-"""
+"""The timing of the protocol. All intervals derive from two values: the heartbeat interval and the promise length."""
 
 from __future__ import annotations
 
 from attrs import evolve, frozen
 
-#: The longest promise that a member may ask for; a started voter keeps silent for the longest promise that it ever
-#: gave.
+#: The longest promise that a member may request. It bounds how long a restarted voter has to wait.
 LONGEST_PROMISE_SECONDS = 60.0
 
 #: A voter's clock may run up to 8.3 % fast and a holder's 8.3 % slow (what adjtimex may slew): 1.083 / 0.917 < 1.2.
 CLOCK_RATIO = 1.2
 
-#: A promise spans at least so many heartbeats, so that one that is lost does not cost the lease.
+#: A promise lasts at least this many heartbeats, so that one lost heartbeat does not end the lease.
 HEARTBEATS_PER_PROMISE = 3.0
 
 SHORTEST_HEARTBEAT_SECONDS = 0.005
@@ -22,23 +18,24 @@ SHORTEST_HEARTBEAT_SECONDS = 0.005
 #: A vote is synced before it is answered; with a shorter promise a slow disk alone would end terms.
 PROMISE_PER_SYNC = 4.0
 
-#: Voters have so much time for each request of a guest, or else a group of many would cost them too much.
-SECONDS_PER_GUEST = 0.005
+#: The minimum average interval between requests from all non-voters together, which bounds the load on voters.
+SECONDS_PER_NON_VOTER = 0.005
 
-#: Even of thousands each asks so often, and is replaced within two seconds.
-LONGEST_GUEST_HEARTBEAT_SECONDS = 0.5
+#: The longest request interval of a non-voter, even among thousands, so that failover takes under two seconds.
+MAX_NON_VOTER_HEARTBEAT_SECONDS = 0.5
 
-#: Promises to guests are as many times longer than their heartbeats as by default.
-GUEST_HEARTBEATS_PER_PROMISE = 3.6
+#: The ratio of promise length to request interval for non-voters; the same as in the default timing.
+NON_VOTER_HEARTBEATS_PER_PROMISE = 3.6
 
-#: A member that is always late gets no longer promises than this, so that it is still replaced within two seconds.
+#: The longest promise for an overloaded member, so that failover still takes under two seconds.
 LONGEST_LATE_PROMISE_SECONDS = 1.2
 
-#: A process without real-time scheduling may wait so long for a processor on a busy machine.
+#: How long a process without real-time scheduling may wait for a CPU on a busy machine.
 ORDINARY_LATE_SECONDS = 0.2
 
-#: The promise that the only member of a group gives itself: a lease of 5 s, which only a process that hangs misses.
-#: A longer promise would keep a growing group without a spare for longer: its voters change only after the end.
+#: The promise that the only member of a cluster gives itself. It yields a lease of 5 s, which only a hung process
+#: misses. A longer promise would leave a growing cluster without a spare for longer, because the voters change only
+#: after it ends.
 ALONE_PROMISE_SECONDS = 6.0
 
 
@@ -69,7 +66,7 @@ class Timing:
 
     @property
     def slack_seconds(self) -> float:
-        """By how much a heartbeat and its answer may be late together before a lease lapses, if one more is lost."""
+        """The total delay of a heartbeat and its response that a lease survives, even if another heartbeat is lost."""
         return self.lease_seconds - 2 * self.heartbeat_seconds
 
     @property
@@ -84,7 +81,7 @@ class Timing:
 
     @property
     def ask_seconds(self) -> float:
-        """After so long without an answer a candidate asks again: 10 ms at the default."""
+        """After this long without an answer a candidate asks again: 10 ms at the default."""
         return self.promise_seconds / 18
 
     def for_disk(self, sync_seconds: float) -> Timing:
@@ -92,28 +89,28 @@ class Timing:
         needed = min(PROMISE_PER_SYNC * sync_seconds, LONGEST_PROMISE_SECONDS)
         return self if needed <= self.promise_seconds else evolve(self, promise_seconds=needed)
 
-    def for_guests(self, count: int) -> Timing:
-        """Return the timing by which each of `count` guests holds: the more there are, the less each may ask."""
-        if count * SECONDS_PER_GUEST <= self.heartbeat_seconds:
+    def for_non_voters(self, count: int) -> Timing:
+        """Return the timing for each of `count` non-voters. The more there are, the less often each one asks."""
+        if count * SECONDS_PER_NON_VOTER <= self.heartbeat_seconds:
             return self
-        heartbeat_seconds = min(count * SECONDS_PER_GUEST, LONGEST_GUEST_HEARTBEAT_SECONDS)
-        promise_seconds = max(self.promise_seconds, GUEST_HEARTBEATS_PER_PROMISE * heartbeat_seconds)
+        heartbeat_seconds = min(count * SECONDS_PER_NON_VOTER, MAX_NON_VOTER_HEARTBEAT_SECONDS)
+        promise_seconds = max(self.promise_seconds, NON_VOTER_HEARTBEATS_PER_PROMISE * heartbeat_seconds)
         heartbeat_seconds = max(self.heartbeat_seconds, heartbeat_seconds)
         return evolve(self, heartbeat_seconds=heartbeat_seconds, promise_seconds=promise_seconds)
 
     def for_only_member(self) -> Timing:
-        """Return the timing by which a member holds while nobody could take over."""
+        """Return the timing for a member that no other member could take over from."""
         return evolve(self, promise_seconds=max(self.promise_seconds, ALONE_PROMISE_SECONDS))
 
     def towards(self, other: Timing) -> Timing:
-        """Return a timing that suits this one and `other`: a member that uses it between the two loses no lease."""
+        """Return an intermediate timing, through which a member can switch to `other` without losing a lease."""
         return Timing(
             heartbeat_seconds=min(self.heartbeat_seconds, other.heartbeat_seconds),
             promise_seconds=max(self.promise_seconds, other.promise_seconds),
         )
 
     def for_lateness(self, seconds: float) -> Timing:
-        """Return the timing of a member that may be late by so many seconds; no longer than that of slow machines."""
+        """Return the timing for a member that may run `seconds` late, up to LONGEST_LATE_PROMISE_SECONDS."""
         needed = CLOCK_RATIO * 2 * (self.heartbeat_seconds + seconds)
         return evolve(self, promise_seconds=max(self.promise_seconds, min(needed, LONGEST_LATE_PROMISE_SECONDS)))
 

@@ -1,8 +1,8 @@
-"""Calls that the event loop makes itself: when a socket is readable, and at a set time.
+"""Callbacks that the event loop runs directly: when a socket is readable, and at a given time.
 
-A heartbeat is little work, done often, on a machine that otherwise sleeps. A task that waits for it is woken in a
-further turn of the loop, and anyio registers the socket anew for each wait; both together cost more than the work. So
-on asyncio, which a daemon runs on, the loop makes the call directly; on other loops a task does.
+A heartbeat is a small, frequent job on an otherwise idle machine. Waking a task takes an extra loop iteration, and
+anyio registers the socket again for each wait. Together that costs more than the job itself. So on asyncio, which the
+daemon uses, the loop makes the call directly. On other event loops a task makes it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ async def call_when_readable(source: socket.socket, read: Callable[[], bool]) ->
     An error of `read` is raised here. When it returns, raises or is cancelled, `read` is called no more. Nobody else
     may wait for the same socket to be readable meanwhile.
     """
-    if (loop := _asyncio_loop()) is None:
+    loop = _asyncio_loop()
+    if loop is None:
         while True:
             await wait_readable(source)
             if read():
@@ -42,14 +43,15 @@ class Alarm:
     """
 
     def __init__(self, ring: Callable[[], None]) -> None:
-        self._ring, self._at = ring, math.inf
+        self._ring = ring
+        self._at = math.inf
         self._loop: asyncio.AbstractEventLoop | None = None
         self._outcome: asyncio.Future[None] | None = None
         self._handle: asyncio.TimerHandle | None = None
         self._scope = CancelScope()
 
     def set(self, seconds: float) -> None:
-        """Ring in so many seconds, instead of as set before; zero or less: in the next turn of the event loop."""
+        """Ring in `seconds`, replacing the previous time. Zero or less means the next iteration of the event loop."""
         loop = self._loop
         self._at = (current_time() if loop is None else loop.time()) + max(seconds, 0.0)
         if loop is None:
@@ -59,9 +61,11 @@ class Alarm:
 
     async def run(self) -> None:
         """Ring when the alarm is due, until cancelled; exceptions of `ring` pass through."""
-        if (loop := _asyncio_loop()) is None:
+        loop = _asyncio_loop()
+        if loop is None:
             await self._run_as_task()
-        self._loop, self._outcome = loop, loop.create_future()
+        self._outcome = loop.create_future()
+        self._loop = loop
         self._arm(loop)
         try:
             await self._outcome
@@ -87,11 +91,12 @@ class Alarm:
             self._handle = None
 
     def _go_off(self) -> None:
-        self._at, self._handle = math.inf, None
+        self._at = math.inf
+        self._handle = None
         assert self._outcome is not None  # `run` runs
-        _settle(self._outcome, self._rings_on)
+        _settle(self._outcome, self._ring_and_continue)
 
-    def _rings_on(self) -> bool:
+    def _ring_and_continue(self) -> bool:
         self._ring()
         return False
 

@@ -12,11 +12,11 @@ from attrs import frozen
 from kubevip import IPAddress
 from kubevip.errors import Awaited, ElectionError
 
-#: The kernel gives a connection up when sent data is unacknowledged for so long. Below the pause to which its
-#: retransmissions would grow in a long cut, so that a new connection works soon after it is mended.
+#: The kernel closes a connection whose data stays unacknowledged for this long. Retransmission backoff would grow
+#: longer during a partition, so reconnecting recovers faster once the network is back.
 USER_TIMEOUT_SECONDS = 1.0
 
-#: Room for unsent frames. Small: a frame that a peer did not read for long is of no use to it.
+#: The send buffer is small, because a frame that has waited for long is useless to the peer.
 SEND_BUFFER_BYTES = 32 * 1024
 
 
@@ -52,7 +52,8 @@ def tune(connection: socket.socket) -> None:
 
 
 #: linux/in.h and linux/in6.h; the socket module lacks them.
-_IP_FREEBIND, _IPV6_FREEBIND = 15, 78
+_IP_FREEBIND = 15
+_IPV6_FREEBIND = 78
 
 
 @contextmanager
@@ -113,7 +114,8 @@ async def connect(connection: socket.socket, endpoint: Endpoint) -> None:
         connection.connect((str(endpoint.address), endpoint.port))
     except BlockingIOError:
         await wait_writable(connection)
-    if error := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+    error = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if error:
         raise OSError(error, "")
 
 

@@ -1,7 +1,7 @@
-"""Fits the time spans of the protocol to this machine: to its disk, its timers and its scheduler.
+"""Adapts the timing of the protocol to this machine's disk, timers and scheduler.
 
-Disk and timers are measured at the start, when everything on a machine starts, so a bad figure counts only when it
-stays bad.
+The disk and the timers are measured at startup, when a machine is often busy. So a bad measurement is repeated, and
+counts only if it stays bad.
 """
 
 from __future__ import annotations
@@ -25,33 +25,36 @@ from kubevip_election_raft._disk.storage import Storage
 logger = logging.getLogger("kubevip.raft")
 
 #: The real-time priorities of a member. With longer promises, as on small machines, it needs none.
-FIFO_PRIORITY, FAST_FIFO_PRIORITY = 1, 10
+FIFO_PRIORITY = 1
+FAST_FIFO_PRIORITY = 10
 LONGEST_URGENT_PROMISE_SECONDS = 0.5
 
 #: `fast` needs a scheduler that lets a heartbeat through within a few milliseconds, and timers as fine.
 COARSEST_TICK_SECONDS = 0.004
 CLOCK_MONOTONIC_COARSE = 6  # linux/time.h; its resolution is the kernel's tick
 
-#: How often a bad figure is measured, and the pause between.
-TRIES, TRY_SECONDS = 3, 0.5
+#: How often a bad measurement is taken, and the pause between the attempts.
+TRIES = 3
+TRY_SECONDS = 0.5
 
-#: So many short sleeps show how late a timer may be.
-SLEEPS, SLEEP_SECONDS = 20, 0.002
+#: This many short sleeps show how late a timer may be.
+SLEEPS = 20
+SLEEP_SECONDS = 0.002
 
 
 @frozen(kw_only=True)
-class Pace:
-    """The time spans to use here; `warnings` has a line for each way in which this machine is too slow for them."""
+class Calibration:
+    """The timing to use on this machine, with a warning for each way in which the machine is too slow."""
 
     timing: Timing
     warnings: tuple[str, ...] = ()
     is_real_time: bool | None = None
-    """Whether the kernel granted real-time scheduling; None: these time spans do not need it."""
+    """Whether the kernel granted real-time scheduling; None: these timing values do not need it."""
 
 
 @asynccontextmanager
-async def keep_pace(config: RaftConfig, host: Host, storage: Storage) -> AsyncGenerator[Pace]:
-    """Yield the time spans that suit this machine; ask for real-time scheduling meanwhile if they are short.
+async def calibrate(config: RaftConfig, host: Host, storage: Storage) -> AsyncGenerator[Calibration]:
+    """Yield the timing that suits this machine. If promises are short, run with real-time scheduling meanwhile.
 
     :raises NotPermittedError: when the machine cannot keep `timing: fast`.
     :raises ElectionError: when the disk refuses.
@@ -62,7 +65,8 @@ async def keep_pace(config: RaftConfig, host: Host, storage: Storage) -> AsyncGe
             f"timing fast: this kernel's tick is {tick * 1000:.0f} ms, and short leases need 4 ms or less: "
             "use timing default"
         )
-    priority, wanted = priority_for(config), config.time_spans
+    priority = priority_for(config)
+    wanted = config.time_spans
     async with host.urgent(priority) if priority else nullcontext() as is_real_time:
         if is_real_time is False:
             if is_fast:
@@ -72,10 +76,10 @@ async def keep_pace(config: RaftConfig, host: Host, storage: Storage) -> AsyncGe
                 )
             wanted = timing_without_real_time(config)
             logger.warning("real-time scheduling is refused: %s", describe_refusal(config))
-        pace = await measure_pace(wanted, storage)
-        for warning in pace.warnings:
+        calibration = await measure_machine(wanted, storage)
+        for warning in calibration.warnings:
             logger.warning("%s", warning)
-        yield evolve(pace, is_real_time=is_real_time)
+        yield evolve(calibration, is_real_time=is_real_time)
 
 
 def priority_for(config: RaftConfig) -> int:
@@ -86,14 +90,15 @@ def priority_for(config: RaftConfig) -> int:
 
 
 def timing_without_real_time(config: RaftConfig) -> Timing:
-    """Return the time spans of an ordinary process: a late member's for the default profile, else as configured."""
+    """Return the timing without real-time scheduling: longer promises for the default profile, else unchanged."""
     wanted = config.time_spans
     return wanted.for_lateness(ORDINARY_LATE_SECONDS) if config.timing is Profile.DEFAULT else wanted
 
 
 def describe_refusal(config: RaftConfig) -> str:
     """Describe the consequence when the kernel refuses real-time scheduling."""
-    wanted, used = config.time_spans.promise_seconds, timing_without_real_time(config).promise_seconds
+    wanted = config.time_spans.promise_seconds
+    used = timing_without_real_time(config).promise_seconds
     if used == wanted:
         return "this node may lose its addresses for a moment when the machine is busy"
     return (
@@ -102,7 +107,7 @@ def describe_refusal(config: RaftConfig) -> str:
     )
 
 
-async def measure_pace(wanted: Timing, storage: Storage) -> Pace:
+async def measure_machine(wanted: Timing, storage: Storage) -> Calibration:
     """Measure this machine; `wanted` gets a longer promise if the disk needs one.
 
     :raises ElectionError: when the disk refuses.
@@ -123,15 +128,15 @@ async def measure_pace(wanted: Timing, storage: Storage) -> Pace:
     late = await best_of(measure_late_seconds, lambda seconds: seconds <= timing.slack_seconds / 2)
     if late > timing.slack_seconds / 2:
         warnings.append(
-            f"this machine wakes up as much as {late * 1000:.0f} ms late, and these time spans bear "
-            f"{timing.slack_seconds * 1000:.0f} ms: there may be false elections. `timing: relaxed` bears more; "
-            "a machine that is not overloaded, and no CPU quota, need less"
+            f"this machine wakes up as much as {late * 1000:.0f} ms late, and this timing tolerates "
+            f"{timing.slack_seconds * 1000:.0f} ms: there may be false elections. Set `timing: relaxed`, "
+            "reduce the load on this machine, or remove its CPU quota"
         )
-    return Pace(timing=timing, warnings=tuple(warnings))
+    return Calibration(timing=timing, warnings=tuple(warnings))
 
 
 async def measure_late_seconds() -> float:
-    """Return by how much the latest of some short sleeps was too long."""
+    """Sleep briefly several times, and return the largest delay in waking up."""
     latest = 0.0
     for _ in range(SLEEPS):
         asleep_at = current_time()
@@ -141,7 +146,7 @@ async def measure_late_seconds() -> float:
 
 
 async def best_of(measure: Callable[[], Awaitable[float]], is_good: Callable[[float], bool]) -> float:
-    """Return the first good figure, or the smallest of some."""
+    """Return the first good measurement, or the smallest of TRIES measurements."""
     best = math.inf
     for left in reversed(range(TRIES)):
         best = min(best, await measure())

@@ -1,0 +1,49 @@
+"""The interface through which the transport calls the member that it serves."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
+from kubevip_election_raft._wire.codec import Ping
+
+
+class TransportHandler(Protocol):
+    """Handles the events of a `Transport`, and supplies the content of greetings and pings. No method may block."""
+
+    def on_messages(self, sender: Process, messages: Sequence[Message]) -> None:
+        """Handle the messages that arrived from a peer in one read, in the order in which the peer sent them."""
+        ...
+
+    def on_disconnected(self, peer: str) -> None:
+        """Handle the end of an established connection from or to `peer`."""
+        ...
+
+    def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
+        """Handle an introduction. `source` is the sender's address, or "" if the sender is a peer or authenticated."""
+        ...
+
+    def on_later_epoch(self, peer: str, epoch: int) -> None:
+        """Handle the news that `peer` is in a later epoch than this member."""
+        ...
+
+    def on_ping(self, peer: str, ping: Ping) -> None:
+        """Handle a ping from `peer`."""
+        ...
+
+    def make_ping(self) -> Ping:
+        """Return the ping to send now."""
+        ...
+
+    def introduce_to(self, peer: str) -> Introduction:
+        """Return the introduction to send to `peer` now."""
+        ...
+
+    def check_compatibility(self, introduction: Introduction | None) -> str:
+        """Return why this member cannot work with the sender of `introduction`, or "" if it can."""
+        ...
+
+    def has_other_disk(self, sender: Process) -> bool:
+        """Return whether `sender` has the name of a voter, but not the disk of that voter."""
+        ...
