@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from kubevip import BackendCheck, CheckStep
-from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, Pace
-from kubevip_dataplane._worker.probe import Expectation
+from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, RateLimiter
+from kubevip_dataplane._worker.probe import ExpectedResponse
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, ProbeSettings
 
@@ -28,7 +28,7 @@ class CheckBench:
         self.servers, self.told = servers, 0
         given = {"type": "tcp", "path": "/", "status": None, "caFile": None, "intervalSeconds": 2.0}
         asked = {**given, "timeoutSeconds": 1.0, "rise": 2, "fall": 3, **wire}
-        self.checker = Checker(self.loop, Pace(self.loop), asked, self.tell)
+        self.checker = Checker(self.loop, RateLimiter(self.loop), asked, self.tell)
         targets = [server.target() for server in servers]
         for target in targets:
             target.is_unchecked = True
@@ -155,7 +155,7 @@ def test_backends_are_asked_in_turn_when_there_are_many() -> None:
     """The checks per second are bounded for any number of backends, and each backend has its turn."""
     now, asked = 1000.0, list[int]()
     loop = Loop(lambda: now)
-    pace = Pace(loop)
+    pace = RateLimiter(loop)
     for number in range(3 * PROBES_PER_SECOND):
         pace.call(lambda number=number: asked.append(number))
     counts: list[int] = []
@@ -209,8 +209,8 @@ def test_answer_that_stays_open_without_the_text_is_bad(make_bench: Callable[...
     ],
 )
 def test_expected_text_is_searched_in_the_body(answer: bytes, while_open: str | None, at_the_end: str) -> None:
-    expectation = Expectation(is_http=True, status=None, text=b"ready")
-    assert [expectation.judge(answer, is_complete=it) for it in (False, True)] == [while_open, at_the_end]
+    expectation = ExpectedResponse(is_http=True, status=None, text=b"ready")
+    assert [expectation.evaluate(answer, is_complete=it) for it in (False, True)] == [while_open, at_the_end]
 
 
 @pytest.mark.parametrize(
@@ -245,7 +245,7 @@ def test_check_that_cannot_work_is_refused(keys: dict[str, Any], said: str) -> N
 )
 def test_check_accepts_bare_line_feeds_and_a_range(answer: bytes) -> None:
     check = BackendCheck(type="http", status="200-404", expect="fine")
-    assert ProbeSettings(wire_check(check)).expectation.judge(answer, is_complete=True) == ""
+    assert ProbeSettings(wire_check(check)).expectation.evaluate(answer, is_complete=True) == ""
 
 
 def test_connect_timeout_ends_before_a_long_timeout(make_bench):
@@ -292,4 +292,4 @@ def test_dialogue_waits_for_each_answer(make_bench, last, reason):
     taken.send(last)
     taken.shutdown(socket.SHUT_WR)
     bench.until(lambda: bench.told and is_readable(taken))
-    assert (bench.checker.take_news(), taken.recv(9)) == ({server.target().key: reason}, b"" if reason else b"QUIT")
+    assert (bench.checker.take_results(), taken.recv(9)) == ({server.target().key: reason}, b"" if reason else b"QUIT")

@@ -62,7 +62,7 @@ async def test_link_sends_the_rest_later_in_order_with_sockets() -> None:
 
 
 async def test_link_gives_up_a_peer_that_never_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kubevip_dataplane._control.workers.link.MOST_UNSENT_BYTES", 100_000)
+    monkeypatch.setattr("kubevip_dataplane._control.workers.link.MAX_UNSENT_BYTES", 100_000)
     link, theirs = _pair()
     with theirs:
         for _ in range(100):

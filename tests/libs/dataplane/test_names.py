@@ -15,7 +15,7 @@ from anyio import create_task_group, sleep
 from tests.waiting import until
 
 from kubevip import Backend
-from kubevip_dataplane._control.names import MOST_LOOKUPS, Names
+from kubevip_dataplane._control.names import MAX_LOOKUPS, Names
 
 pytestmark = pytest.mark.anyio
 
@@ -115,9 +115,9 @@ async def test_each_address_is_a_backend_and_is_followed(resolver: Resolver, mon
 @pytest.mark.process
 async def test_thousand_names_take_few_threads_and_changes(resolver: Resolver) -> None:
     async with following(*(Backend(address=f"n{port}.example", port=port) for port in range(1, 1001))) as seen:
-        await until(lambda: resolver.asked >= MOST_LOOKUPS)
+        await until(lambda: resolver.asked >= MAX_LOOKUPS)
         await sleep(0.05)
-        assert resolver.asked == MOST_LOOKUPS
+        assert resolver.asked == MAX_LOOKUPS
         resolver.may_answer.set()
         await until(lambda: seen and not seen[-1].unknown)
     assert len(seen[-1].backends) == 1000
@@ -136,4 +136,4 @@ async def test_names_tells_what_the_resolver_said(resolver: Resolver, error: Exc
     resolver.may_answer.set()
     async with following(SHOP) as seen:
         await until(lambda: seen)
-    assert seen == [((SHOP,), {"shop.example:80": f"its name is not known: {problem}"}, {})]
+    assert seen == [((SHOP,), {"shop.example:80": f"its name is not known: {problem}"}, {}, frozenset())]

@@ -54,8 +54,8 @@ def test_holder_reads_sockets_that_listen() -> None:
 def test_holder_finds_sockets_in_the_way(holder: str, wanted: str | None, is_in_the_way: bool) -> None:
     found = ListeningSocket(address=ip_address(holder), port=80, inode=1)
     address = ip_address(wanted) if wanted is not None else None
-    assert found.stands_in_the_way_of(address, 80) is is_in_the_way
-    assert not found.stands_in_the_way_of(address, 81)
+    assert found.conflicts_with(address, 80) is is_in_the_way
+    assert not found.conflicts_with(address, 81)
 
 
 def test_holder_finds_nobody_at_a_free_port() -> None:

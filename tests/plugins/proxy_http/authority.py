@@ -20,7 +20,7 @@ class Authority:
     """Issues certificates; `file` is its own."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._key = folder, ec.generate_private_key(ec.SECP256R1())
+        self._directory, self._key = folder, ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "tests")])
         self._own = self._sign(self._name, self._key, x509.BasicConstraints(ca=True, path_length=0))
         self.file = folder / "ca.pem"
@@ -45,7 +45,7 @@ class Authority:
 
     def issue(self, name: str, *, is_rsa: bool = False) -> Path:
         """Return a file with a certificate for `name`, which may be an address, and its key."""
-        file = self._folder / f"{name.replace('*', 'any')}{'-rsa' * is_rsa}.pem"
+        file = self._directory / f"{name.replace('*', 'any')}{'-rsa' * is_rsa}.pem"
         if not file.exists():
             key = rsa.generate_private_key(65537, 2048) if is_rsa else ec.generate_private_key(ec.SECP256R1())
             subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])

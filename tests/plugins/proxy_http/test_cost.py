@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 
-from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
+from kubevip_dataplane._worker.admission.proxy_protocol import MAX_BYTES, decode_header
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.fields import FieldEdits
 from kubevip_proxy_http._message.forwarding import Forwarding
@@ -75,7 +75,7 @@ def filler(rng):
         (read_request, REQUESTS),
         (lambda data: ResponseReader(1 << 20).read(data), RESPONSES),
         (lambda data: Chunks().cut(data), [b"@", b"1;@\r\n", b'1;a="@', b"0\r\n@\r\n\r\n", b"0\r\nA: @\r\n\r\n"]),
-        (lambda data: decode_header(data[:MOST_BYTES]), [b"PROXY @", b"PROXY TCP6 @", b"\r\n\r\n\0\r\nQUIT\n!\x11@"]),
+        (lambda data: decode_header(data[:MAX_BYTES]), [b"PROXY @", b"PROXY TCP6 @", b"\r\n\r\n\0\r\nQUIT\n!\x11@"]),
     ],
     ids=["requests", "responses", "chunks", "proxy headers"],
 )

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from kubevip import Backend, BackendCheck, Latest, Listener
 from kubevip_dataplane.pool import Rendezvous, WorkerPool
+from kubevip_proxy_nft._buckets import MAX_BUCKETS, allocate_buckets, order_by_client, order_round_robin
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._translating import TranslatingListener
-from kubevip_proxy_nft._turns import MOST_TURNS, order_by_client, order_in_turns, share_out
 
 BACKENDS = tuple(Backend(address=f"10.9.{it // 250}.{it % 250 + 1}", port=80) for it in range(1000))
 WEIGHTS = st.lists(st.integers(1, 9), max_size=6)
@@ -30,17 +30,17 @@ def targets_of(weights: list[int]) -> list[Target]:
 @given(WEIGHTS)
 def test_clients_get_the_backends_that_other_releases_give(weights: list[int]) -> None:
     own = Rendezvous([f"10.0.0.{it} 80" for it in range(len(weights))], weights)
-    expected = [own.choose(range(len(weights)), str(turn)) for turn in range(MOST_TURNS)] if weights else []
+    expected = [own.choose(range(len(weights)), str(turn)) for turn in range(MAX_BUCKETS)] if weights else []
     assert order_by_client(targets_of(weights)) == expected
 
 
 @given(WEIGHTS)
 def test_each_backend_has_its_share_of_the_turns(weights: list[int]) -> None:
-    assert Counter(order_in_turns(targets_of(weights))) == Counter(share_out(weights))
+    assert Counter(order_round_robin(targets_of(weights))) == Counter(allocate_buckets(weights))
 
 
 def test_turns_of_a_heavy_backend_are_spread() -> None:
-    assert order_in_turns(targets_of([4, 2, 1])) == [0, 1, 0, 2, 0, 1, 0]
+    assert order_round_robin(targets_of([4, 2, 1])) == [0, 1, 0, 2, 0, 1, 0]
 
 
 @pytest.mark.anyio

@@ -170,7 +170,7 @@ def test_backend_with_a_full_queue_keeps_its_connections():
             with at.client.entered():
                 _queued = [server, *(socket.create_connection((a.address, 6000), 30) for _ in range(2))]
             results = proxy._direct.probes._results
-            await until(lambda: {(it.answer, it.silences) for it in results.values()}, {("reached", 0)})
+            await until(lambda: {(it.answer, it.timeouts) for it in results.values()}, {("reached", 0)})
 
     play(act)
 
@@ -187,8 +187,8 @@ def test_connections_outlive_the_isolation_of_their_node():
             await until(lambda: {it.answer for it in results._results.values()}, {"accepted"})
             kept = connect_many(at, "tcp", 4, 4)
             run("nft", "table ip cut { chain out { type filter hook output priority 0; oif e0 drop; }; }")
-            first = max(it.asked_in for it in results._results.values())
-            await until(lambda: max(it.asked_in for it in results._results.values()) > first + 4, True)
+            first = max(it.probed_in for it in results._results.values())
+            await until(lambda: max(it.probed_in for it in results._results.values()) > first + 4, True)
             await until(lambda: reports[-1].backends[0].is_up, False)
             await serving.settle()
             run("nft", "delete table ip cut; flush set ip kubevip_balance_test flows_tcp")
@@ -306,7 +306,7 @@ def test_datagram_in_fragments_reaches_its_backend(version):
 
 
 def test_clients_are_served_when_a_flood_fills_the_flows(monkeypatch):
-    monkeypatch.setattr(rules, "MOST_FLOWS", 100)
+    monkeypatch.setattr(rules, "MAX_FLOWS", 100)
 
     async def act(at, proxy):
         async with proxy.serve(direct("tcp", 4, *(at.return_directly(name) for name in "ab")), ignore):

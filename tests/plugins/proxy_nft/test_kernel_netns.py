@@ -21,6 +21,7 @@ from kubevip.errors import ProxyError
 from kubevip.testing import make_host
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_proxy_nft._buckets import order_at_random
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 from kubevip_proxy_nft._examination import find_dropping_chains
 from kubevip_proxy_nft._kernel import will
@@ -28,7 +29,6 @@ from kubevip_proxy_nft._kernel.kept_table import Wanted
 from kubevip_proxy_nft._kernel.table import Table, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
-from kubevip_proxy_nft._turns import order_at_random
 from kubevip_proxy_nft.plugin import NFT
 
 pytestmark = pytest.mark.netns

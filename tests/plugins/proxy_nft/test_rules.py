@@ -14,28 +14,28 @@ from kubevip import Backend, Machine
 from kubevip_dataplane.pool import Traffic
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter.netlink import attributes_of, each_attribute
+from kubevip_proxy_nft._buckets import MAX_BUCKETS, allocate_buckets, order_at_random, order_by_client
 from kubevip_proxy_nft._conditions import Conditions, examine
 from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._kernel.counters import Counted
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import TransactionDraft, elements_of, install_flowtable
 from kubevip_proxy_nft._selection import select
-from kubevip_proxy_nft._tally import Tally
-from kubevip_proxy_nft._turns import MOST_TURNS, order_at_random, order_by_client, share_out
+from kubevip_proxy_nft._traffic import TrafficCounter
 
 
 @pytest.mark.parametrize(
     ("weights", "turns"), [([], {}), ([7], {0: 1}), ([4, 2, 2], {0: 2, 1: 1, 2: 1}), ([255, 1], {0: 255, 1: 1})]
 )
 def test_turns_are_as_weights_say(weights: list[int], turns: dict[int, int]) -> None:
-    assert Counter(share_out(weights)) == turns
+    assert Counter(allocate_buckets(weights)) == turns
 
 
 @given(st.lists(st.integers(1, 256), min_size=1, max_size=300))
 def test_everybody_has_a_turn(weights: list[int]) -> None:
-    turns = share_out(weights)
+    turns = allocate_buckets(weights)
     assert set(turns) == set(range(len(weights)))
-    assert len(turns) <= MOST_TURNS + len(weights)
+    assert len(turns) <= MAX_BUCKETS + len(weights)
 
 
 def test_clients_of_others_stay_when_a_backend_goes() -> None:
@@ -109,7 +109,7 @@ def test_flowtable_takes_in_own_connections_only() -> None:
 
 
 def test_counts_go_on_when_the_table_is_made_anew() -> None:
-    tally = Tally()
+    tally = TrafficCounter()
     for accepted, transferred in ((3, 300), (5, 500), (1, 100)):
         assert tally.add({b"a": Counted(1, accepted, transferred)})
     assert not tally.add({b"a": Counted(1, 1, 100)})
@@ -122,7 +122,7 @@ def test_full_table_of_connections_is_named_until_it_has_room(monkeypatch: pytes
     """Scenario 95: the kernel drops new connections when it cannot track more."""
     told: list[str] = []
     seen = iter((0, 899, 900, 999, 850, 799, 899))
-    monkeypatch.setattr(settings, "read_conditions", lambda: Conditions(tracked=next(seen), most_tracked=1000))
+    monkeypatch.setattr(settings, "read_conditions", lambda: Conditions(tracked=next(seen), max_tracked=1000))
     watched = settings.Settings(Machine, lambda: told.append(watched.problem(balanced(0, 1))))
     for _ in range(6):
         watched.refresh_settings()
@@ -137,7 +137,7 @@ def test_doctor_names_the_kernels_settings() -> None:
     def said(**conditions: Any) -> list[tuple[str, str]]:
         return [(found.fact, found.remedy) for found in examine(Conditions(**conditions), {4, 6})]
 
-    assert said(forwards={4: True, 6: False}, tracked=10, most_tracked=1000) == [
+    assert said(forwards={4: True, 6: False}, tracked=10, max_tracked=1000) == [
         ("net.ipv6.conf.all.forwarding is 0", "sysctl -w net.ipv6.conf.all.forwarding=1"),
         ("the kernel tracks 10 of at most 1,000 connections", ""),
     ]

@@ -103,7 +103,7 @@ def test_closing_listener_resets_some_connections_per_turn() -> None:
 @pytest.mark.process
 async def test_standby_listens_again_before_the_resets_are_done(monkeypatch) -> None:
     """The worker is stopped, as if it were busy with thousands of resets."""
-    monkeypatch.setattr(serving, "OBEY_SECONDS", 600.0)
+    monkeypatch.setattr(serving, "COMMAND_SECONDS", 600.0)
     server = Server()
     listener = _listener(server)
     async with _open() as proxy, proxy.stand_by(listener, Reports()) as standby:

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MOST_BYTES, HelloReader
+from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MAX_BYTES, HelloReader
 from kubevip_dataplane.tcp import TcpSettings
 from kubevip_dataplane.worker import encode_header
 from kubevip_proxy_tcp._config import Route, TcpOptions, wire_options
@@ -90,7 +90,7 @@ def test_no_hello_breaks_the_reader_or_has_no_end():
         changed = bytearray(hello)
         for _ in range(3):
             changed[rng.randrange(200)] = rng.randrange(256)
-        assert HelloReader().feed(bytes(changed) + b"\x16" * MOST_BYTES) is not None
+        assert HelloReader().feed(bytes(changed) + b"\x16" * MAX_BYTES) is not None
 
 
 def test_routes_that_cannot_work_are_refused():

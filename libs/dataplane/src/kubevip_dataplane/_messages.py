@@ -6,7 +6,7 @@ The order on a connection is kept; only the messages that say so are acknowledge
 control -> worker
 `open`                id, backends, options; one listening socket comes along (SCM_RIGHTS)
 `watch`               id, backends, check: run that health check; one worker does it for all
-`backends`            id, backends, drain: for new connections; those to removed backends may go on for `drain`
+`backends`            id, backends, drain: for new connections; those to removed backends may stay open for `drain`
 `update`              id, changed, removed, drain: as `backends`, with only the backends that are new or differ, and the
                       keys of the removed ones. New backends come last, unless `order` lists all keys
 `edit`                id, options, and the fields of `backends`: both apply at once, and no connection ends

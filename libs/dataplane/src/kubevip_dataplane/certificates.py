@@ -10,7 +10,7 @@ from binascii import Error, a2b_base64
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_dataplane.pem import FOLDER, key_of, opened
+from kubevip_dataplane.pem import DIRECTORY, key_of, opened
 from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Certificates", "Identity", "assign_names", "read_identity"]
 
-_BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+_BEGIN = "-----BEGIN CERTIFICATE-----"
+_END = "-----END CERTIFICATE-----"
 
 #: The extension subjectAltName (RFC 5280 4.2.1.6) as an object identifier, and a DNS name in it.
 _SUBJECT_ALT_NAME = bytes((0x06, 0x03, 0x55, 0x1D, 0x11))
@@ -32,7 +33,7 @@ _SEQUENCE = 0x30
 
 
 class Identity(NamedTuple):
-    """The server chooses a certificate by these: its DNS names in lower case, and the ID of its key's algorithm."""
+    """What the server selects a certificate by: its DNS names in lower case, and the OID of its key algorithm."""
 
     names: Sequence[str]
     key_type: bytes
@@ -59,30 +60,32 @@ def _wildcard_of(name: str) -> str:
 
 
 class Certificates:
-    """The server certificates, by the name that a client asks for (SNI); the first one is for all others.
+    """The server certificates, selected by the name that a client asks for (SNI). The first is the default.
 
-    A certificate whose files never were usable is left out. Without the clients' CAs no client is served.
+    A certificate whose files have never been valid is skipped. If the client CA file is invalid, no client is served.
 
     :param wire: `certificates`, each a pair of files, and the other keys of `tls`.
-    :param before: the certificates until now. Unchanged ones keep their contexts, and so their clients' sessions.
+    :param before: the previous certificates. Unchanged ones keep their TLS contexts, so clients can resume sessions.
     :param is_http: whether clients speak HTTP/1.1. With any other protocol they may end without close_notify.
     """
 
     def __init__(self, wire: Message, contents: Contents, before: Certificates | None, *, is_http: bool) -> None:
         self._ca_file: str | None = wire["clientCaFile"]
-        self._is_needed, self._is_http = bool(wire["isClientCertificateNeeded"]), is_http
-        self._least_version, self._ciphers = wire["leastVersion"], wire["ciphers"]
+        self._is_needed = bool(wire["isClientCertificateNeeded"])
+        self._is_http = is_http
+        self._min_version = wire["leastVersion"]
+        self._ciphers = wire["ciphers"]
         self._made: dict[object, ssl.SSLContext] = {}  # by all that they were made of
         self._by_name: dict[str, ssl.SSLContext] = {}
         known = {} if before is None else before._made
-        authorities = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
+        ca_bundle = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
         pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
-        in_folder = contents.get(key_of((FOLDER, wire["folder"] or "")), [])
-        pairs += [tuple(in_folder[start : start + 2]) for start in range(0, len(in_folder), 2)]
-        identities = [read_identity(texts[0]) for texts in pairs] if authorities != () else []
+        in_directory = contents.get(key_of((DIRECTORY, wire["folder"] or "")), [])
+        pairs += [tuple(in_directory[start : start + 2]) for start in range(0, len(in_directory), 2)]
+        identities = [read_identity(texts[0]) for texts in pairs] if ca_bundle != () else []
         for name, indexes in assign_names(identities).items():
             chosen = tuple(pairs[index] for index in indexes)
-            basis = (chosen, authorities, self._is_needed, self._least_version, self._ciphers)
+            basis = (chosen, ca_bundle, self._is_needed, self._min_version, self._ciphers)
             context = self._made.get(basis) or known.get(basis) or self._load(chosen, contents)
             context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
             self._made[basis] = self._by_name[name] = context
@@ -93,10 +96,10 @@ class Certificates:
         if self._ca_file is None:
             context = make_tls_context(is_server=True)
         else:
-            with opened([self._ca_file], contents) as (authorities,):
-                context = make_tls_context(ca_file=authorities, is_server=True)
+            with opened([self._ca_file], contents) as (ca_bundle,):
+                context = make_tls_context(ca_file=ca_bundle, is_server=True)
             context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
-        if self._least_version == "1.3":
+        if self._min_version == "1.3":
             context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self._ciphers is not None:
             with suppress(ssl.SSLError):  # `kubevip check` has refused unknown ones; a worker must not end for them
@@ -119,7 +122,7 @@ class Certificates:
 
 
 def read_identity(pem: str) -> Identity:
-    """Return the identity of the first certificate in a PEM file; "*.example.org" stands for itself."""
+    """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
     try:
         der = a2b_base64(pem.partition(_BEGIN)[2].partition(_END)[0])
         signed = _first_value(_first_value(der))
@@ -148,7 +151,8 @@ def _first_value(der: bytes) -> bytes:
 def _values(der: bytes, at: int) -> Iterator[tuple[int, bytes]]:
     """Yield tag and content of the values that stand one after the other (X.690 8.1)."""
     while at + 2 <= len(der):
-        tag, length = der[at], der[at + 1]
+        tag = der[at]
+        length = der[at + 1]
         at += 2
         if length & 0x80:
             size = length & 0x7F

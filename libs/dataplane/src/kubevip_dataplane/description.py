@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from kubevip import BackendCheck, Description, Opening, Severity
 from kubevip_dataplane.options import WorkerTls, path_of
-from kubevip_dataplane.pem import list_folder, read_pem, read_text
+from kubevip_dataplane.pem import list_directory, read_pem, read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -24,22 +24,24 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
     :param workers: the number of workers; "kernel": the kernel relays.
     :param uses_paths: whether the proxy puts the path of a backend's URL before the path of each request.
     """
-    problems = [problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)]
+    problems = [problem for balancer in outlook.load_balancers for problem in _find_loops(balancer, outlook)]
     for balancer in outlook.load_balancers:
-        problems += _judge_own_address(balancer, outlook, is_translated=workers == "kernel")
+        problems += _validate_own_address(balancer, outlook, is_translated=workers == "kernel")
         if isinstance(check := balancer.health_check, BackendCheck) and check.ca_file is not None:
             problems += find_broken_files(balancer, "healthCheck", [(("caFile",), (str(check.ca_file),))], outlook)
     if not uses_paths:
-        problems += [problem for balancer in outlook.load_balancers for problem in _unused_paths(balancer)]
+        problems += [problem for balancer in outlook.load_balancers for problem in _find_unused_paths(balancer)]
     return Description(
-        lines=tuple(_line(balancer, workers) for balancer in outlook.load_balancers),
-        firewall=tuple(f"in {_port(balancer)} to {_to(balancer, outlook)}" for balancer in outlook.load_balancers),
+        lines=tuple(_format_line(balancer, workers) for balancer in outlook.load_balancers),
+        firewall=tuple(
+            f"in {_port(balancer)} to {_format_destinations(balancer, outlook)}" for balancer in outlook.load_balancers
+        ),
         problems=tuple(problems),
         openings=tuple(it for each in outlook.load_balancers for it in _openings(each, outlook, workers == "kernel")),
     )
 
 
-def _judge_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_translated: bool) -> Iterator[Problem]:
+def _validate_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_translated: bool) -> Iterator[Problem]:
     if (own := balancer.own_address) is None:
         return
     if is_translated:
@@ -52,13 +54,16 @@ def _judge_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_translate
 
 
 def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> Iterator[Opening]:
-    """Yield what the firewall's input has to let pass. Translated packets get there only for a backend that is here."""
-    purpose, protocol = f"load balancer {balancer.name!r}", "udp" if balancer.protocol == "udp" else "tcp"
-    if (place := balancer.own_address) and place.is_loopback:
+    """Yield the ports to open in the firewall's input chain. With NAT, only packets for local backends pass it."""
+    purpose = f"load balancer {balancer.name!r}"
+    protocol = "udp" if balancer.protocol == "udp" else "tcp"
+    if (own_address := balancer.own_address) and own_address.is_loopback:
         return
     if not is_translated:
         addresses = (
-            (place,) if place and not place.is_unspecified else tuple(it.address for it in _vips(balancer, outlook))
+            (own_address,)
+            if own_address and not own_address.is_unspecified
+            else tuple(it.address for it in _vips(balancer, outlook))
         )
         yield Opening(purpose=purpose, protocol=protocol, port=balancer.port, destinations=addresses)
         return
@@ -88,7 +93,7 @@ def find_broken_files(
         try:
             read_pem(files)
         except OSError as error:
-            message = f"{error.filename or files[-1]} cannot be used ({error.strerror}): mend the file, or its path"
+            message = f"{error.filename or files[-1]} cannot be used ({error.strerror}): fix the file, or its path"
             yield balancer.places.problem(message, section, *path, severity=outlook.severity_of(error))
 
 
@@ -118,14 +123,17 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
 
 
 def _read_certificates(tls: FrontTls) -> Iterator[tuple[Sequence[str | int], str, str]]:
-    """Yield the path of the key, the file and the text of each certificate. `find_broken_files` reports the others."""
+    """Yield the configuration path, file and text of each readable certificate.
+
+    `find_broken_files` reports the rest.
+    """
     named: list[tuple[Sequence[str | int], str]] = []
     named += [(("certificates", index), str(it.cert_file)) for index, it in enumerate(tls.certificates)]
     if isinstance(tls, WorkerTls) and tls.certificate_folder is not None:
         with suppress(OSError):
-            in_folder = [files[0] for files in list_folder(str(tls.certificate_folder))]
+            in_directory = [files[0] for files in list_directory(str(tls.certificate_folder))]
             listed = {file for _, file in named}  # a file of the directory is listed to make it the default
-            named += [(("certificateFolder",), file) for file in in_folder if file not in listed]
+            named += [(("certificateFolder",), file) for file in in_directory if file not in listed]
     for path, file in named:
         with suppress(OSError):
             if "CERTIFICATE-----" in (text := read_text(file)):
@@ -139,8 +147,8 @@ def find_files_of_checks(checks: Iterable[BackendCheck | None]) -> Iterator[tupl
             yield ("routes", index, "healthCheck", "caFile"), (str(check.ca_file),)
 
 
-def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
-    """Find paths in the URLs of backends. Only in HTTP would a user count on one, so only there it is an error."""
+def _find_unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
+    """Report backend URLs with a path. It is an error only for HTTP, where a user would rely on the path."""
     severity = Severity.ERROR if balancer.protocol == "http" else Severity.WARNING
     for index, backend in enumerate(balancer.backends):
         if path := path_of(backend):
@@ -150,11 +158,16 @@ def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
             yield balancer.places.problem(message, "backends", index, severity=severity)
 
 
-def _line(balancer: LoadBalancer, workers: int | str) -> str:
+def _format_line(balancer: LoadBalancer, workers: int | str) -> str:
     on = ", ".join(balancer.bind_to) or balancer.own_address or "every address"
     given = [f"those of source {name}" for name in balancer.backend_sources]
     backends = " and ".join([show_backends(balancer.backends), *given] if balancer.backends or not given else given)
-    where = "worker" if workers == 1 else workers if workers == "kernel" else f"{workers} workers"
+    if workers == "kernel":
+        where = "kernel"
+    elif workers == 1:
+        where = "worker"
+    else:
+        where = f"{workers} workers"
     return f"{_port(balancer)} on {on} -> {backends} ({where})"
 
 
@@ -162,7 +175,7 @@ def _port(balancer: LoadBalancer) -> str:
     return f"{balancer.port}/{'udp' if balancer.protocol == 'udp' else 'tcp'}"
 
 
-def _to(balancer: LoadBalancer, outlook: Outlook) -> str:
+def _format_destinations(balancer: LoadBalancer, outlook: Outlook) -> str:
     addresses = [str(vip.address) for vip in _vips(balancer, outlook)]
     return " ".join(addresses) or ", ".join(balancer.bind_to) or str(balancer.own_address or "every address")
 
@@ -186,8 +199,8 @@ def show_backends(backends: Sequence[Backend]) -> str:
     return " ".join(shown)
 
 
-def _loops(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
-    """Find backends that are the listener itself: each client would come back in for ever."""
+def _find_loops(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
+    """Report backends that point to the listener itself, because their connections would loop forever."""
     own = {str(vip.address) for vip in _vips(balancer, outlook)}
     for index, backend in enumerate(balancer.backends):
         if backend.port == balancer.port and backend.address in own:

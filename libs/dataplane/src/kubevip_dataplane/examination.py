@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, for programs that have the ports of load balancers."""
+"""Finds programs that occupy the ports of load balancers, for `kubevip doctor`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, LoadBalancer, Outlook
 
-#: So many free ports are listed; more are counted.
+#: The maximum number of free ports that are listed. The rest are only counted.
 MOST_LISTED = 8
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
-    """Report the programs that occupy ports of load balancers. A running daemon has the ports, or reports why not."""
+    """Report programs that occupy the ports of load balancers.
+
+    Skipped if the daemon runs, which reports that itself.
+    """
     if outlook.status is not None:
         return ()
     return await to_thread.run_sync(lambda: list(_ports(outlook)))

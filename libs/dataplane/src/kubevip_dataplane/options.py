@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import PemFiles
 
-#: The name of the route of the clients that take no other.
+#: The name of the route for clients that match no other route.
 DEFAULT_ROUTE = "default"
 
 
@@ -47,9 +47,12 @@ def find_bad_timeouts(**seconds: float) -> list[str]:
 
 
 def find_bad_numbers(**numbers: tuple[int, int, int]) -> list[str]:
-    """Return a problem for each of these keys whose value is out of range; each has its value, least and most."""
-    bad = [(key, *it) for key, it in numbers.items() if not it[1] <= it[0] <= it[2]]
-    return [f"{key}: expected an integer {least}-{most}, got {value}" for key, value, least, most in bad]
+    """Return a problem for each key whose value is out of range. Each argument is (value, minimum, maximum)."""
+    return [
+        f"{key}: expected an integer {minimum}-{maximum}, got {value}"
+        for key, (value, minimum, maximum) in numbers.items()
+        if not minimum <= value <= maximum
+    ]
 
 
 @frozen(kw_only=True)
@@ -57,16 +60,17 @@ class BackendLimit:
     """How many clients one backend serves at a time, and how many more may wait: `backendLimit: {connections: 100}`."""
 
     connections: int
-    """Connections, or requests of HTTP, that one backend has at a time. The workers share it; each has at least one."""
+    """The maximum number of concurrent connections (in HTTP: requests) of one backend. It is divided among the workers;
+    each worker gets at least one."""
     waiting: int = 1000
-    """Further clients that wait, first come, first served, until any backend has room. Any more are turned away at
-    once."""
+    """How many more clients may queue until a backend has room. Clients beyond that are rejected immediately."""
     timeout: Duration = field(default=Duration(5.0))
     """How long a client waits before it is turned away."""
 
     def __attrs_post_init__(self) -> None:
         problems = find_bad_numbers(connections=(self.connections, 1, 1_000_000), waiting=(self.waiting, 0, 1_000_000))
-        if problems := problems + find_bad_timeouts(timeout=self.timeout):
+        problems += find_bad_timeouts(timeout=self.timeout)
+        if problems:
             raise ValueError("; ".join(problems))
 
     def wire(self, workers: int) -> Message:
@@ -89,27 +93,27 @@ class RelayOptions:
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a connection may be silent in both directions before it is reset."""
     keepalive: Duration = field(default=Duration(30.0))
-    """Silence after which the kernel asks whether a peer is still there, in whole seconds; it is given up after as
-    long again. Keeps the entries of firewalls on the way alive, too."""
+    """The idle time, in whole seconds, after which the kernel sends TCP keepalive probes. A peer that does not answer
+    is dropped after the same time again. This also keeps the connection alive in firewalls."""
     max_connections: int = 10_000
     """Connections that a listener relays at a time; further clients wait in its queue until one ends. Each takes two
     file descriptors."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """How a backend is chosen: in turn, as often as its weight says, or by the fewest clients for its weight.
+    """How a backend is chosen: by weighted round robin, or by the fewest clients relative to its weight.
 
-    The latter suits connections of very different length. Each worker counts its own clients.
+    Least connections suits connections of very different lengths. Each worker counts only its own clients.
     """
     backups: Literal["all", "first"] = "all"
     """Whether all backups share the clients while no other backend is up, or only the first one that is up."""
     backend_limit: BackendLimit | None = None
-    """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; left out: no
+    """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; default: no
     limit."""
     slow_start: Duration = field(default=Duration(0.0))
-    """How long the share of a backend that came up again, or was added, grows from a tenth to the whole: for backends
-    that have to warm up. Clients that have a backend of their own keep it."""
+    """The time in which a new or recovered backend ramps up from a tenth of its weight to its full weight. Use it for
+    backends that need to warm up. Clients with a sticky session keep their backend."""
     client_affinity: bool = False
-    """Whether all connections (in HTTP: requests) of one client address go to one backend for as long as it is up. All
-    workers and nodes choose the same. Clients behind one translated address share a backend."""
+    """Sticky sessions: whether all connections (in HTTP: requests) from one client address go to the same backend while
+    it is up. All workers and nodes choose the same backend. Clients behind one NAT address share a backend."""
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks of proxies whose connections begin with the address of their client (PROXY protocol, version 1 or 2).
     A connection from there without that header is ended."""
@@ -148,12 +152,12 @@ class RelayOptions:
 
 @frozen(kw_only=True)
 class Certificate:
-    """A certificate and its key, as PEM files. New ones are used within seconds of their files' change."""
+    """A certificate and its key, as PEM files. Changed files are reloaded within seconds."""
 
     cert_file: ServerCertificateFile
     """The certificate, followed by its intermediate certificates."""
     key_file: Path | None = None
-    """The key, not encrypted; left out: it is in `certFile`, too."""
+    """The key, not encrypted; default: it is in `certFile`, too."""
 
     @property
     def files(self) -> tuple[str, str]:
@@ -166,9 +170,9 @@ class FrontTls:
     """The TLS settings for clients."""
 
     certificates: tuple[Certificate, ...]
-    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
+    """The server certificates: a client gets the one that contains the name that it asks for (SNI), else the first."""
     client_ca_file: CaFile | None = None
-    """Authorities (PEM) whose certificates clients have to show; left out: clients show none."""
+    """A PEM file of CAs. If set, clients have to present a certificate that one of them signed."""
     client_certificate: Literal["required", "optional"] = "required"
     """With `clientCaFile`: whether a client without a certificate is turned away."""
     least_version: Literal["1.2", "1.3"] = "1.2"
@@ -184,12 +188,12 @@ class WorkerTls(FrontTls):
     """The TLS settings for clients, with the keys that only the proxies tcp and http have."""
 
     certificates: tuple[Certificate, ...] = ()
-    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
+    """The server certificates: a client gets the one that contains the name that it asks for (SNI), else the first."""
     certificate_folder: ServerCertificateFile | None = None
     """A directory of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
     certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
     ciphers: str | None = None
-    """The ciphers of TLS 1.2, as OpenSSL lists them; left out: those of Python, which all keep past sessions secret."""
+    """The TLS 1.2 ciphers, in OpenSSL's list format. Default: Python's ciphers, which all have forward secrecy."""
 
     def __attrs_post_init__(self) -> None:
         if self.certificate_folder is None:
@@ -212,17 +216,16 @@ class BackendTls:
     """The TLS settings for backends of `https://`."""
 
     ca_file: CaFile | None = None
-    """Authorities (PEM) that may have signed a backend's certificate; left out: the authorities that this machine
-    trusts."""
+    """A PEM file of the CAs that may sign a backend's certificate. Default: the CAs that this machine trusts."""
     verify: bool = True
     """Whether a backend has to show a certificate that can be verified. With `false` an attacker on the way can read
     and change the traffic."""
     server_name: str | None = None
-    """The name that the certificates of all backends bear; left out: each bears the host of its URL."""
+    """The name to verify in the certificates of all backends. Default: the host in each backend's URL."""
     cert_file: ClientCertificateFile | None = None
     """The certificate (PEM) that backends are shown, if they ask for one."""
     key_file: Path | None = None
-    """The certificate's key; left out: it is in `certFile`, too."""
+    """The certificate's key; default: it is in `certFile`, too."""
 
     def __attrs_post_init__(self) -> None:
         if self.ca_file is not None and not self.verify:
@@ -232,8 +235,8 @@ class BackendTls:
 
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
-    """Yield the files that `tls` and `backendTls` name, each with the path of its key."""
-    from kubevip_dataplane.pem import FOLDER  # a plugin's entry module loads this one, and no more of the library
+    """Yield the files that `tls` and `backendTls` name, each with its path in the configuration."""
+    from kubevip_dataplane.pem import DIRECTORY  # a plugin's entry module loads this one, and no more of the library
 
     if front is not None:
         for index, certificate in enumerate(front.certificates):
@@ -241,7 +244,7 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
         if isinstance(front, WorkerTls) and front.certificate_folder is not None:
-            yield ("tls", "certificateFolder"), (FOLDER, str(front.certificate_folder))
+            yield ("tls", "certificateFolder"), (DIRECTORY, str(front.certificate_folder))
     if back.ca_file is not None:
         yield ("backendTls", "caFile"), (str(back.ca_file),)
     if back.cert_file is not None:
@@ -283,7 +286,7 @@ def _wire_step(step: CheckStep) -> Message:
 
 
 def name_routes(written: Sequence[tuple[str, str]]) -> list[str]:
-    """Return the names of routes, from each one's `name` and a description; routes without a name never share one."""
+    """Return a name for each route, given as (`name`, description). Unnamed routes get unique names."""
     counts = Counter(name or described for name, described in written)
     return [
         name or (described if counts[described] == 1 and described != DEFAULT_ROUTE else f"{described} #{number}")
@@ -292,7 +295,7 @@ def name_routes(written: Sequence[tuple[str, str]]) -> list[str]:
 
 
 def find_disagreements(key: str, routes: Iterable[tuple[Sequence[str], object]]) -> list[str]:
-    """Return a problem if routes, each given as its backends and its value of `key`, differ about one backend."""
+    """Return a problem if two routes share a backend but differ in `key`. Each route is (backends, value)."""
     seen: dict[str, object] = {}
     disputed = [name for backends, value in routes for name in backends if seen.setdefault(name, value) != value]
-    return [f"routes: two that name {name} differ in {key}; give both the same" for name in disputed[:1]]
+    return [f"routes: two routes that name {name} differ in {key}; give both the same" for name in disputed[:1]]

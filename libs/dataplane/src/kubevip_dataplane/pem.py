@@ -1,7 +1,7 @@
-"""Reads the files of listeners, judges those of TLS, and hands their content to OpenSSL. Standard library only.
+"""Reads and validates the files that listeners need, and passes their content to OpenSSL. Standard library only.
 
 The control process reads the files, and the workers get their content. So the last good content outlives a worker, and
-a node that stands by has it before a takeover.
+a node that stands by has it before a failover.
 """
 
 from __future__ import annotations
@@ -16,29 +16,31 @@ from kubevip_keeper.memory import open_memory
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
 
-__all__ = ["FOLDER", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
+__all__ = ["DIRECTORY", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
 
-#: Files that are judged together: one with authorities, or a certificate's and its key's, which may be the same.
-#: Or one of the two marks below, and a path.
+#: Files that are validated together: a CA file, or a certificate file and its key file (which may be the same). It may
+#: also be one of the two markers below, followed by a path.
 PemFiles = tuple[str, ...]
 
-#: The mark of a folder of certificates, whose texts are a certificate's and its key's in turns; and of any other file.
-FOLDER, PLAIN = "folder:", "plain:"
+#: Markers for `PemFiles`. DIRECTORY marks a directory of certificates, whose texts alternate between a certificate and
+#: its key. PLAIN marks a file that is not PEM.
+DIRECTORY = "folder:"
+PLAIN = "plain:"
 
 #: The texts of usable files, by `key_of`.
 Contents = dict[str, list[str]]
 
-#: The longest file. All authorities that a distribution trusts take a quarter of this.
-MOST_BYTES = 1 << 20
+#: The longest file. All CAs that a distribution trusts take a quarter of this.
+MAX_BYTES = 1 << 20
 
 
 class PemError(OSError):
-    """A file can be read, and has the wrong content. `filename` names it, and `strerror` says what is wrong."""
+    """A file is readable but invalid. `filename` names the file, and `strerror` says what is wrong."""
 
     def __init__(self, reason: str, file: str) -> None:
         super().__init__(None, reason, file)
         self.usable: list[str] | None = None
-        """Of a folder: the texts of its other certificates."""
+        """For a directory: the texts of its valid certificates."""
 
 
 def key_of(files: Sequence[str]) -> str:
@@ -54,9 +56,9 @@ def read_text(file: str) -> str:
     with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as source:
         if not stat.S_ISREG(os.fstat(source.fileno()).st_mode):
             raise PemError("it is no regular file", file)
-        data = source.read(MOST_BYTES + 1)
-    if len(data) > MOST_BYTES:
-        raise PemError(f"it is longer than {MOST_BYTES >> 20} MiB", file)
+        data = source.read(MAX_BYTES + 1)
+    if len(data) > MAX_BYTES:
+        raise PemError(f"it is longer than {MAX_BYTES >> 20} MiB", file)
     return data.decode("latin-1")
 
 
@@ -65,8 +67,8 @@ def read_pem(files: Sequence[str]) -> list[str]:
 
     :raises OSError: naming the file that cannot be used.
     """
-    if files[0] in (FOLDER, PLAIN):
-        return _read_folder(files[1]) if files[0] == FOLDER else [read_text(files[1])]
+    if files[0] in (DIRECTORY, PLAIN):
+        return _read_directory(files[1]) if files[0] == DIRECTORY else [read_text(files[1])]
     import ssl  # it takes 6 MB, which a node without TLS saves
 
     def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
@@ -92,37 +94,37 @@ def read_pem(files: Sequence[str]) -> list[str]:
     return texts
 
 
-def list_folder(folder: str) -> list[PemFiles]:
-    """Return the files of each certificate in `folder`, and of its key. Blocks.
+def list_directory(directory: str) -> list[PemFiles]:
+    """Return the files of each certificate in `directory`, and of its key. Blocks.
 
-    :raises OSError: when the folder cannot be listed.
+    :raises OSError: when the directory cannot be listed.
     """
-    names = set(os.listdir(folder))
+    names = set(os.listdir(directory))
     found: list[PemFiles] = []
     for name in sorted(it for it in names if it.endswith((".pem", ".crt")) and not it.startswith(".")):
         key = next((it for it in (f"{name}.key", f"{name[:-4]}.key") if it in names), name)
-        found.append((os.path.join(folder, name), os.path.join(folder, key)))
+        found.append((os.path.join(directory, name), os.path.join(directory, key)))
     return found
 
 
-def _read_folder(folder: str) -> list[str]:
+def _read_directory(directory: str) -> list[str]:
     texts: list[str] = []
     failure = None
-    for files in list_folder(folder):
+    for files in list_directory(directory):
         try:
             texts += read_pem(files)
         except OSError as error:
             failure = failure or PemError(str(error.strerror), error.filename or files[0])
     if failure is None and texts:
         return texts
-    failure = failure or PemError("it has no file *.pem or *.crt", folder)
+    failure = failure or PemError("it has no file *.pem or *.crt", directory)
     failure.usable = texts or None
     raise failure
 
 
 @contextmanager
 def opened(files: Sequence[str], contents: Mapping[str, Sequence[str]] | None) -> Generator[Sequence[str]]:
-    """Yield paths at which OpenSSL, which reads keys from files only, finds the content of `files`. No disk is written.
+    """Yield paths of in-memory copies of `files`, because OpenSSL reads keys only from files.
 
     :param contents: None: the caller has none, and `files` themselves are yielded.
     :raises OSError: when `contents` lacks the files, because they never were usable.

@@ -26,7 +26,7 @@ __all__ = ["TcpListener", "TcpRelay", "TcpSettings"]
 class TcpListener(BalancedListener[TcpSettings]):
     """Relays the connections that come in on one listening socket."""
 
-    has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
+    has_lasting_clients = False  # setting and deleting the keepalive timer costs 2% of a short connection
 
     _certificates: Certificates | None = None
 

@@ -37,12 +37,12 @@ class _Socket(socket.SocketType):
 class TlsSocket:
     """A connected socket that encrypts; takes over `sock`.
 
-    It raises BlockingIOError where a plain socket does, and other OSErrors for errors of TLS. An end that TLS did not
-    announce is such an error: an attacker may have cut the connection.
+    It raises BlockingIOError where a plain socket would, and other OSErrors for TLS errors. A close without
+    close_notify is such an error, because an attacker may have truncated the stream.
 
-    It does without `ssl.SSLSocket`, as that costs a sixth of each handshake and of each message.
+    It avoids `ssl.SSLSocket`, which would cost a sixth of the time of each handshake and each message.
 
-    :param name: of the server, on the client's side: its certificate has to bear this name.
+    :param name: on the client side, the server name that the certificate must contain.
     """
 
     __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "is_unverified", "server_name", "setsockopt")
@@ -57,7 +57,8 @@ class TlsSocket:
         self.server_name = ""
         """On the server's side: the name that the client asked for, in lower case."""
         self.fileno = self._sock.fileno
-        self.setsockopt, self.getsockopt = self._sock.setsockopt, self._sock.getsockopt
+        self.setsockopt = self._sock.setsockopt
+        self.getsockopt = self._sock.getsockopt
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -106,7 +107,7 @@ class TlsSocket:
             return size
 
     def has_waiting(self) -> bool:
-        """Return whether received bytes are still to be read; this costs a tenth of a read in vain."""
+        """Return whether received bytes are waiting. This is ten times cheaper than a read that finds nothing."""
         return self._tls.pending() > 0 or ioctl(self.fileno(), FIONREAD, _NONE) != _NONE
 
     def send(self, data: bytes | memoryview) -> int:
@@ -142,7 +143,8 @@ class TlsSocket:
     def close(self) -> None:
         """Send close_notify, if that goes at once, and close the socket.
 
-        A socket that is being reset (SO_LINGER) sends none: its peer would take a part for the whole (RFC 9112 9.8).
+        A socket that is being reset (SO_LINGER) sends no close_notify, because the peer would then take truncated data
+        as complete (RFC 9112 9.8).
         """
         try:
             if not self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER):
@@ -159,7 +161,7 @@ class Shaking(Protocol):
         """Begin to use the connection: the handshake is done, and the owner gets the events from now on."""
 
     def on_no_encryption(self, reason: str) -> None:
-        """Give the connection up; `reason` is for people."""
+        """Close the connection, because the handshake failed. `reason` is a human-readable message."""
 
 
 class Handshake:
@@ -168,7 +170,8 @@ class Handshake:
     __slots__ = ("_owner", "_sock")
 
     def __init__(self, sock: TlsSocket, whose: Shaking) -> None:
-        self._sock, self._owner = sock, whose
+        self._sock = sock
+        self._owner = whose
 
     def on_events(self, events: int) -> None:
         """Go on with the handshake."""
@@ -194,13 +197,14 @@ def start_handshake(
     *,
     is_watched: bool = True,
 ) -> TlsSocket:
-    """Encrypt `sock`, and return the socket that takes its place; `whose` gets its events once the handshake is done.
+    """Start a TLS handshake on `sock`, and return the socket that replaces it. `whose` is notified of the result.
 
     :param name: of the server, on the client's side.
     :param is_watched: whether the loop watches the socket already.
     """
     encrypted = TlsSocket(sock, context, name)
-    handshake, fd = Handshake(encrypted, whose), encrypted.fileno()
+    handshake = Handshake(encrypted, whose)
+    fd = encrypted.fileno()
     if is_watched:
         loop.hand_over(fd, handshake)
         loop.modify(fd, WATCH_TLS)
@@ -212,14 +216,14 @@ def start_handshake(
 def client_context(
     *, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None, contents: Contents | None = None
 ) -> ssl.SSLContext:
-    """Return the TLS context for a backend; without `ca_file` the authorities of the system count.
+    """Return the TLS context for a backend; without `ca_file` the CAs of the system count.
 
     :param contents: the content of the files, from the control process; None: the files are read here.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
     if verify and ca_file is not None:
-        with opened([ca_file], contents) as (authorities,):
-            context = make_tls_context(ca_file=authorities)
+        with opened([ca_file], contents) as (ca_bundle,):
+            context = make_tls_context(ca_file=ca_bundle)
     else:
         context = make_tls_context(verify=verify)
     if certificate is not None:

@@ -1,8 +1,8 @@
 """The worker process of a proxy: its main function and the parts of its relay. Standard library only.
 
-A worker is started as `python -P -m <module> <descriptor> <parent>`, where the descriptor is its end of a socket pair
-and the module calls `run`. It lives exactly as long as the control process keeps the other end: the terminal and
-systemd send signals to the whole group, so it ignores the signals that ask for an end, and obeys its connection alone.
+A worker is started as `python -P -m <module> <descriptor> <parent>`. The descriptor is the worker's end of a socket
+pair, and the module calls `run`. The worker exits when the control process closes the other end. It ignores termination
+signals, because the terminal and systemd send those to the whole process group.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
-from kubevip_dataplane._backends.tally import Tally
+from kubevip_dataplane._backends.response_counts import Tally
 from kubevip_dataplane._backends.target import Target
 from kubevip_dataplane._messages import Message
 from kubevip_dataplane._worker.admission.proxy_protocol import Origin, encode_header

@@ -16,19 +16,19 @@ if TYPE_CHECKING:
     from kubevip_proxy_envoy._resources.names import Resource
 
 #: How long an answer may take.
-ANSWER_SECONDS = 2.0
+TIMEOUT_SECONDS = 2.0
 
 
 class _Connection(HTTPConnection):
     """A connection to a Unix socket."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__("envoy", timeout=ANSWER_SECONDS)
+        super().__init__("envoy", timeout=TIMEOUT_SECONDS)
         self._path = path
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(ANSWER_SECONDS)
+        self.sock.settimeout(TIMEOUT_SECONDS)
         self.sock.connect(str(self._path))
 
 
@@ -41,7 +41,7 @@ class Admin:
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def _ask(self, what: str) -> Resource:
+    def _get(self, what: str) -> Resource:
         connection = _Connection(self._path)
         try:
             connection.request("GET", what)
@@ -55,19 +55,19 @@ class Admin:
 
     def ports(self) -> Mapping[str, int]:
         """Return the port of each listener, by name."""
-        listeners = self._ask("/listeners?format=json").get("listener_statuses", ())
+        listeners = self._get("/listeners?format=json").get("listener_statuses", ())
         return {it["name"]: it["local_address"]["socket_address"]["port_value"] for it in listeners}
 
     def down(self) -> Mapping[str, Sequence[str]]:
         """Return for each cluster the backends that fail their check, as "ADDRESS:PORT"."""
-        clusters = self._ask("/clusters?format=json").get("cluster_statuses", ())
+        clusters = self._get("/clusters?format=json").get("cluster_statuses", ())
         return {it["name"]: list(_down(it.get("host_statuses", ()))) for it in clusters}
 
     def refusals(self) -> Mapping[str, str]:
         """Return why listeners and clusters were refused, by name."""
         found: dict[str, str] = {}
         for kind, key in (("dynamic_listeners", "listener"), ("dynamic_active_clusters", "cluster")):
-            for config in self._ask(f"/config_dump?resource={kind}").get("configs", ()):
+            for config in self._get(f"/config_dump?resource={kind}").get("configs", ()):
                 if details := config.get("error_state", {}).get("details"):
                     name = config.get("name") or config.get(key, {}).get("name", "")
                     found[name] = details
@@ -77,5 +77,5 @@ class Admin:
 def _down(hosts: list[Resource]) -> Iterator[str]:
     for host in hosts:
         if host["health_status"].get("failed_active_health_check"):
-            place = host["address"]["socket_address"]
-            yield str(Backend(address=place["address"], port=place["port_value"]))
+            endpoint = host["address"]["socket_address"]
+            yield str(Backend(address=endpoint["address"], port=endpoint["port_value"]))

@@ -46,15 +46,20 @@ class Balancer:
         report: Callable[[ListenerHealth], None],
         changed: Callable[[], None],
     ) -> None:
-        self.name, self._listener, self._options, self._pool = name, listener, options, pool
+        self.name = name
+        self._listener = listener
+        self._options = options
+        self._pool = pool
         self._wanted = listener, options  # in force when its files are read
         self._check = listener.health_check or DEFAULT_CHECK
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
         self._backends: Sequence[Backend] = ()  # the backends whose addresses are known
-        self._former: dict[End, Backend] = {}  # no longer in the answer for a name; their connections go on
+        self._former: dict[End, Backend] = {}  # no longer returned by DNS; their connections stay open
         self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
-        self._tallies = {"": Tally(RequestCounts.BOUNDS_SECONDS)}  # "": Envoy itself, and backends that are gone
-        self._requests: dict[str, RequestCounts] = {}  # the readings of the tallies that have not changed since
+        self._response_counts = {
+            "": Tally(RequestCounts.BOUNDS_SECONDS)
+        }  # "": Envoy itself, and backends that are gone
+        self._requests: dict[str, RequestCounts] = {}  # cached readings of the counters that have not changed since
         self._changed = changed
         self._health = HealthTeller(listener.name, report)
         self.front: Serving | None = None
@@ -62,7 +67,7 @@ class Balancer:
         self.settings: Settings | None = None
         """The configuration for Envoy; None while a file or the first address of a name is missing."""
         self.is_ready = Event()
-        """Set once Envoy serves the load balancer, or cannot for want of a file."""
+        """Set once Envoy serves the load balancer, or cannot serve it because a file is missing."""
         self._port: int | None = None
         self._problem = ""
         self._down: Collection[str] = ()
@@ -88,20 +93,23 @@ class Balancer:
         return f"http3: {problem}; clients come by HTTP/2 and HTTP/1.1" if problem else ""
 
     def edit(self, listener: Listener, options: EnvoyOptions) -> None:
-        """Go on as `listener`, as soon as the files that it names are read."""
+        """Apply the edited `listener`, as soon as the files that it names have been read."""
         self._wanted = listener, options
         self._apply_wanted()
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new requests; running requests to removed backends drain."""
-        self.edit(evolve(self._wanted[0], backends=tuple(backends)), self._wanted[1])
+        listener, options = self._wanted
+        self.edit(evolve(listener, backends=tuple(backends)), options)
 
     def _apply_wanted(self) -> None:
         listener, options = self._wanted
         check = listener.health_check or DEFAULT_CHECK
         self._pool.files.follow(self, files_of(options, check), self._apply_wanted)
         if self._pool.files.has_read(files_of(options, check)):
-            self._listener, self._options, self._check = listener, options, check
+            self._listener = listener
+            self._options = options
+            self._check = check
             self._health.name = listener.name
             self._watch.set_backends(listener.backends)
             self._update()
@@ -128,27 +136,30 @@ class Balancer:
         self._report_health()
 
     def _replace_backends(self, backends: Sequence[Backend]) -> None:
-        before, self._backends = self._backends, backends
-        ends = set(map(_end_of, backends))
+        before = self._backends
+        self._backends = backends
+        ends = set(map(_endpoint_of, backends))
         self._ends_at = {end: when for end, when in self._ends_at.items() if end not in ends}
         gone = {
-            end: it for end, it in (*self._former.items(), *((_end_of(it), it) for it in before)) if end not in ends
+            end: it
+            for end, it in (*self._former.items(), *((_endpoint_of(it), it) for it in before))
+            if end not in ends
         }
         self._former = {end: it for end, it in gone.items() if self._watch.is_still_named(it)}
         for end, backend in gone.items():
             if end not in self._former:
                 self._ends_at[end] = current_time() + self._listener.drain_seconds
-            if (tally := self._tallies.pop(str(backend), None)) is not None:
-                self._tallies[""].absorb(tally)
+            if (counts := self._response_counts.pop(str(backend), None)) is not None:
+                self._response_counts[""].absorb(counts)
                 self._requests.pop("", None)
                 self._requests.pop(str(backend), None)
         for backend in backends:
-            self._tallies.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
+            self._response_counts.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
 
     # Connections to backends
 
     def take_finished(self) -> list[End]:
-        """Return, once, the backends whose connections are to be reset now."""
+        """Return and forget the backends whose connections are due to be reset."""
         now = current_time()
         finished = [end for end, when in self._ends_at.items() if when <= now]
         for end in finished:
@@ -160,7 +171,9 @@ class Balancer:
         """The backends whose connections have to stay."""
         closed = self._down if self._check.close_connections else ()
         return (
-            {_end_of(it) for it in self._backends if str(it) not in closed} | self._ends_at.keys() | self._former.keys()
+            {_endpoint_of(it) for it in self._backends if str(it) not in closed}
+            | self._ends_at.keys()
+            | self._former.keys()
         )
 
     # Reports
@@ -178,9 +191,10 @@ class Balancer:
             if self.front is not None:
                 self.front.set_backends(self.in_front)
         if self._check.close_connections:
-            fallen = {*down} - {*self._down}
-            self._ends_at |= {_end_of(it): current_time() for it in self._backends if str(it) in fallen}
-        self._down, self._problem = frozenset(down), problem
+            went_down = {*down} - {*self._down}
+            self._ends_at |= {_endpoint_of(it): current_time() for it in self._backends if str(it) in went_down}
+        self._down = frozenset(down)
+        self._problem = problem
         self._report_health()
 
     def set_front_health(self, health: ListenerHealth) -> None:
@@ -190,28 +204,27 @@ class Balancer:
 
     def count_responses(self, backend: str, status: int, seconds: float, times: int) -> None:
         """Count responses of `backend`, or of Envoy itself (""); the next report has them."""
-        key = backend if backend in self._tallies else ""
-        self._tallies[key].count_many(status, seconds, times)
+        key = backend if backend in self._response_counts else ""
+        self._response_counts[key].count_many(status, seconds, times)
         self._requests.pop(key, None)
 
     def _report_health(self) -> None:
         front = self._front
         is_own = front.is_broken or any(one.is_up for one in front.backends)  # else the problem is Envoy's
         reason = "it accepts no connection" if self._check is DEFAULT_CHECK else "it failed its health check"
-        down, files = dict.fromkeys(self._down, reason) | self._watch.down(), files_of(self._options, self._check)
-        used, unusable = (
-            {key for key, it in self._watch.by_key.items() if it.weight},
-            self._pool.files.find_unusable(files),
-        )
-        is_dark = (
+        down = dict.fromkeys(self._down, reason) | self._watch.down()
+        files = files_of(self._options, self._check)
+        used = {key for key, it in self._watch.by_key.items() if it.weight}
+        unusable = self._pool.files.find_unusable(files)
+        is_all_down = (
             self._check is not DEFAULT_CHECK and bool(used) and used <= down.keys() and not self._watch.unchecked()
         )
-        for key in self._tallies.keys() - self._requests.keys():
-            self._requests[key] = read_requests(*self._tallies[key].wire())
+        for key in self._response_counts.keys() - self._requests.keys():
+            self._requests[key] = read_requests(*self._response_counts[key].wire())
         self._health.tell(
             self._watch.backends,
             down,
-            is_unusable=is_dark or bool(unusable),
+            is_unusable=is_all_down or bool(unusable),
             connections=front.connections,
             accepted=front.accepted,
             problem=unusable or self._problem or (front.problem if is_own else ""),
@@ -221,5 +234,5 @@ class Balancer:
         )
 
 
-def _end_of(backend: Backend) -> End:
+def _endpoint_of(backend: Backend) -> End:
     return _read_address(backend.address), backend.port

@@ -49,9 +49,10 @@ class EnvoyOptions:
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
     """How a backend is chosen: in turn, as often as its weight says, or the one with the fewest requests."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
+    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted and appended to. For other clients
+    these headers are replaced."""
     tls: FrontTls | None = None
-    """The TLS settings for clients; left out: without TLS."""
+    """The TLS settings for clients; default: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)
     """The TLS settings for backends of `https://`."""
 

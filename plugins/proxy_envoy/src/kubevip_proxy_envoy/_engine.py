@@ -29,33 +29,38 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.envoy")
 
 #: How often Envoy's state is read: normally, and while Envoy has not applied its whole configuration.
-ASK_SECONDS, ASK_SOON_SECONDS = 1.0, 0.02
+POLL_SECONDS = 1.0
+FAST_POLL_SECONDS = 0.02
 
 #: The pause before an ended Envoy is started again: it doubles from the first value up to the second.
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.1, 30.0
+FIRST_PAUSE_SECONDS = 0.1
+LONGEST_PAUSE_SECONDS = 30.0
 
-#: Without hot restart, for which Envoys of one machine would need numbers; Envoy logs its errors into our log.
+#: Hot restart is off, because it would need a unique id for each Envoy on a machine. Envoy logs errors to kubevip's
+#: log.
 _ARGUMENTS = ("--disable-hot-restart", "--log-level", "error", "--file-flush-interval-msec", "500")
 
-#: After an edit of `tls` or `trustedProxies`, Envoy drains the connections from before: it ends each after a response,
-#: with a probability that grows from 0 to 1 in this time, and then the rest. Its default is ten minutes.
+#: After an edit of `tls` or `trustedProxies`, Envoy drains the older connections. It closes each after a response, with
+#: a probability that grows from 0 to 1 over this time, and then closes the rest. Its default is ten minutes.
 _DRAIN = ("--drain-time-s", "86400")
 
 
 class Engine:
     """An Envoy, and the load balancers that it has. Made by `open_engine`.
 
-    :param folder: has Envoy's files; only this user may read them, as they have keys.
+    :param directory: contains Envoy's files. Only this user may read them, because they contain private keys.
     """
 
-    def __init__(self, program: Path, folder: Path, node: str, workers: int, rng: Random) -> None:
-        self._command = (str(program), "-c", str(folder / "bootstrap.json"), "--concurrency", str(workers))
-        self._admin, self._files, self._rng = Admin(folder / "admin.sock"), Files(folder), rng
-        self._files.write("bootstrap.json", bootstrap(folder, node))
+    def __init__(self, program: Path, directory: Path, node: str, workers: int, rng: Random) -> None:
+        self._command = (str(program), "-c", str(directory / "bootstrap.json"), "--concurrency", str(workers))
+        self._admin = Admin(directory / "admin.sock")
+        self._files = Files(directory)
+        self._rng = rng
+        self._files.write("bootstrap.json", bootstrap(directory, node))
         self._files.write_all({})
         self._requests = RequestLog(self._files.request_log)
         self._balancers: dict[str, Balancer] = {}
-        self._last_name = self._looks_for_refusals = 0
+        self._last_name = self._rejection_polls_left = 0
         self._has_changed = Event()
         self._has_answered = False
         self._limiter = CapacityLimiter(1)
@@ -103,7 +108,8 @@ class Engine:
             return f"cannot be started: {error.strerror or error}", False
         self.pid = process.pid
         logger.info("envoy started pid=%d", process.pid)
-        self._has_answered, status = False, 0
+        self._has_answered = False
+        status = 0
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._watch, process.pid)
@@ -132,7 +138,7 @@ class Engine:
                 )
             except OSError as error:
                 logger.debug("envoy does not answer reason=%r", str(error))
-                await sleep(ASK_SOON_SECONDS)
+                await sleep(FAST_POLL_SECONDS)
                 continue
             self._has_answered = True
             for balancer in [one for one in balancers if one.name in self._balancers]:  # some may have left meanwhile
@@ -140,7 +146,7 @@ class Engine:
                 balancer.set_envoy_state(ports.get(balancer.name), down.get(balancer.name, ()), problem)
             await self._end_connections(pid)
             is_complete = all(name in ports for name in settings if name not in refusals)
-            with move_on_after(ASK_SECONDS if is_complete else ASK_SOON_SECONDS):
+            with move_on_after(POLL_SECONDS if is_complete else FAST_POLL_SECONDS):
                 await self._has_changed.wait()
 
     async def _end_connections(self, pid: int) -> None:
@@ -163,22 +169,22 @@ class Engine:
     ) -> tuple[Mapping[str, int], Mapping[str, Sequence[str]], Mapping[str, str]]:
         """Return the ports of load balancers, the backends that are down, and the refusals; blocks for a moment."""
         if self._files.write_all(balancers):
-            self._looks_for_refusals = 3  # Envoy keeps a listener whose edit it refuses, and takes a moment for that
+            self._rejection_polls_left = 3  # Envoy keeps a listener whose edit it refuses, and takes a moment for that
         down = self._admin.down()  # lists a cluster only after its first checks
         listening = self._admin.ports()
         is_complete = all(name in listening for own, it in balancers.items() for name in it.listener_names(own))
         ports = {name: port for name, port in listening.items() if name in down}
-        if is_complete and not self._looks_for_refusals:
+        if is_complete and not self._rejection_polls_left:
             return ports, down, {}
         refusals = self._admin.refusals()
-        self._looks_for_refusals = 1 if refusals else max(0, self._looks_for_refusals - 1)
+        self._rejection_polls_left = 1 if refusals else max(0, self._rejection_polls_left - 1)
         return ports, down, refusals
 
 
 @asynccontextmanager
-async def open_engine(program: Path, folder: Path, node: str, workers: int, rng: Random) -> AsyncGenerator[Engine]:
+async def open_engine(program: Path, directory: Path, node: str, workers: int, rng: Random) -> AsyncGenerator[Engine]:
     """Keep an Envoy running while the body runs."""
-    engine = Engine(program, folder, node, workers, rng)
+    engine = Engine(program, directory, node, workers, rng)
     async with create_task_group() as tg:
         tg.start_soon(engine.run)
         try:

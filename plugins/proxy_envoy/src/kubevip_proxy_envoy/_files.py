@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from kubevip_proxy_envoy._resources.names import Resource
     from kubevip_proxy_envoy._settings import Resources, Settings
 
-#: Where distributions keep the authorities that a machine trusts; Envoy has none of its own.
-_AUTHORITIES = (
+#: Where distributions keep the CAs that a machine trusts; Envoy has none of its own.
+_CA_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -31,30 +31,30 @@ _numbers = count(1)
 
 
 @contextmanager
-def own_folder(state_dir: Path) -> Generator[Path]:
-    """Make a folder for one Envoy, readable for this user alone, as it has keys; it is removed after the block.
+def private_directory(state_dir: Path) -> Generator[Path]:
+    """Create a private directory for one Envoy, whose files contain private keys. Remove it after the block.
 
-    Folders of an earlier process are removed as well: that process was killed.
+    Directories that a killed process left behind are removed too.
     """
     prefix = f"envoy-{os.getpid()}-"
     for left in state_dir.glob("envoy-*"):
         if not left.name.startswith(prefix):
             shutil.rmtree(left, ignore_errors=True)
-    folder = state_dir / f"{prefix}{next(_numbers)}"
-    folder.mkdir(mode=0o700)
+    directory = state_dir / f"{prefix}{next(_numbers)}"
+    directory.mkdir(mode=0o700)
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 class Files:
-    """Writes the files in `folder`, each in one piece, when their content has changed."""
+    """Writes the files in `directory`, each in one piece, when their content has changed."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self.request_log = folder / "requests.pipe"
-        self._authorities = next((file for file in _AUTHORITIES if os.path.exists(file)), _AUTHORITIES[0])
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.request_log = directory / "requests.pipe"
+        self._ca_bundle = next((file for file in _CA_BUNDLES if os.path.exists(file)), _CA_BUNDLES[0])
         self._made: dict[str, tuple[Settings, Resources]] | None = None  # and what they were made of
 
     def write_all(self, balancers: Mapping[str, Settings]) -> bool:
@@ -63,7 +63,7 @@ class Files:
         made = {
             name: known[name]
             if name in known and known[name][0] is it
-            else (it, it.resources(name, self._authorities, self.request_log))
+            else (it, it.resources(name, self._ca_bundle, self.request_log))
             for name, it in balancers.items()
         }
         if self._made is not None and made.keys() == known.keys() and all(made[name] is known[name] for name in made):
@@ -78,4 +78,4 @@ class Files:
 
     def write(self, name: str, content: Resource) -> None:
         """Write a file."""
-        save_file(self._folder / name, json.dumps(content).encode(), sync=False)  # Envoy notices the rename
+        save_file(self._directory / name, json.dumps(content).encode(), sync=False)  # Envoy notices the rename

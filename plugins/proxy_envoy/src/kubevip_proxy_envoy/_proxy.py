@@ -1,6 +1,7 @@
 """The proxy in the control process: workers accept the clients, and pass their connections on to Envoy.
 
-So a listener comes and goes with its address like any other: at once, and with a reset for connected clients.
+Because the workers own the sockets, a listener follows its virtual IP like any other: it opens and closes immediately,
+and connected clients are reset.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.pool import Message, WorkerPool
     from kubevip_proxy_envoy._engine import Engine
 
-#: How long a listener waits for Envoy before it listens all the same, and turns clients away until that is ready.
+#: How long a listener waits for Envoy. After that it listens anyway, and rejects clients until Envoy is ready.
 READY_SECONDS = 15.0
 
 
@@ -37,7 +38,8 @@ class EnvoyProxy:
     """See `kubevip.abc.SupportsSlowStart`."""
 
     def __init__(self, pool: WorkerPool, engine: Engine) -> None:
-        self._pool, self._engine = pool, engine
+        self._pool = pool
+        self._engine = engine
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
@@ -96,10 +98,11 @@ class _Serving:
     """An active listener. A `kubevip.Serving`."""
 
     def __init__(self, balancer: Balancer, front: Serving) -> None:
-        self._balancer, self._front = balancer, front
+        self._balancer = balancer
+        self._front = front
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        """Apply the edited `listener`; see `kubevip.abc.SupportsEdits`."""
         self._balancer.edit(listener, _options_of(listener))
         return cast("SupportsEdits", self._front).edit(_in_front(listener, self._balancer))
 
@@ -108,7 +111,7 @@ class _Serving:
         self._balancer.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
         self._front.set_drain(seconds)
 
 

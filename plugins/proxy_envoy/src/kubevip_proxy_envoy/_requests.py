@@ -43,7 +43,8 @@ def _count_line(line: str, times: int, balancers: Mapping[str, Balancer]) -> Non
     try:
         name, backend, code, until_head, until_end = line.split()
         is_own = until_head == "-"  # no backend answered
-        status, milliseconds = int(code), int(until_end if is_own else until_head)
+        status = int(code)
+        milliseconds = int(until_end if is_own else until_head)
     except ValueError:
         return  # Envoy was killed within a line
     if 100 <= status <= 999 and name in balancers:  # 0: the client left first

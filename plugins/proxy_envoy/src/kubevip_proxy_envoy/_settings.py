@@ -1,4 +1,4 @@
-"""All that Envoy's configuration of one load balancer is made of: a value, which a thread may turn into resources."""
+"""An immutable snapshot of one load balancer's settings, which a thread can turn into Envoy resources."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Resources(NamedTuple):
 
 @frozen(kw_only=True)
 class Settings:
-    """The keys of a load balancer, the backends whose addresses are known, and the content of its files."""
+    """The configuration of a load balancer, its resolved backends, and the content of its files."""
 
     address: IPAddress | None
     port: int
@@ -56,10 +56,10 @@ class Settings:
         """Return the names of the listeners in Envoy: one for the workers, and one for HTTP/3."""
         return (name, f"{name}-http3") if self.options.http3 else (name,)
 
-    def resources(self, name: str, authorities: str, log: Path) -> Resources:
+    def resources(self, name: str, ca_bundle: str, log: Path) -> Resources:
         """Return the resources of the load balancer `name`.
 
-        :param authorities: the file of the authorities that this machine trusts.
+        :param ca_bundle: the file of the CAs that this machine trusts.
         :param log: gets a line for each response.
         """
         options = self.options
@@ -70,9 +70,11 @@ class Settings:
         }
         listeners = [listener(name, options, files, log)]
         if options.http3:
-            place = str(self.address or ("" if has_ipv6() else "0.0.0.0"))
-            listeners.append(quic_listener(self.listener_names(name)[1], name, place, self.port, options, files, log))
-        made = cluster(name, self.backends, options, self.check, files, authorities)
+            endpoint = str(self.address or ("" if has_ipv6() else "0.0.0.0"))
+            listeners.append(
+                quic_listener(self.listener_names(name)[1], name, endpoint, self.port, options, files, log)
+            )
+        made = cluster(name, self.backends, options, self.check, files, ca_bundle)
         return Resources(listeners, routes(name, self.port, options), made)
 
 

@@ -23,13 +23,13 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
     """Start Envoy and the workers in front of it; they end when the block is left."""
     from kubevip_dataplane.pool import open_pool
     from kubevip_proxy_envoy._engine import find_program, open_engine
-    from kubevip_proxy_envoy._files import own_folder
+    from kubevip_proxy_envoy._files import private_directory
     from kubevip_proxy_envoy._proxy import EnvoyProxy
 
     program = find_program(config.program)
-    with own_folder(host.state_dir) as folder:
+    with private_directory(host.state_dir) as directory:
         async with (
-            open_engine(program, folder, host.node_name, config.workers, host.rng) as engine,
+            open_engine(program, directory, host.node_name, config.workers, host.rng) as engine,
             open_pool("kubevip_dataplane.tcp", config.workers, host.rng, state_dir=host.state_dir) as pool,
         ):
             yield EnvoyProxy(pool, engine)
@@ -52,7 +52,8 @@ def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
         if any(isinstance(it, EnvoyOptions) and it.http3 for it in balancer.options.values())
     )
     udp = describe(config.workers, evolve(outlook, load_balancers=with_http3))
-    firewall, openings = described.firewall + udp.firewall, described.openings + udp.openings
+    firewall = described.firewall + udp.firewall
+    openings = described.openings + udp.openings
     return evolve(described, problems=tuple(problems), firewall=firewall, openings=openings)
 
 

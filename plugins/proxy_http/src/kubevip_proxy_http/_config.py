@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import asdict, field, frozen
 
-from kubevip import Duration, RequestCounts
+from kubevip import Duration, OutputFile, RequestCounts
 from kubevip_dataplane.options import (
     BackendTls,
     Certificate,
@@ -73,7 +73,7 @@ class ErrorPage:
 class AccessLog:
     """The access log: a line for each request."""
 
-    file: Path
+    file: OutputFile
     """The file that lines are appended to. It may be moved away at any time; a new one is made within a second.
     `/dev/stdout` and `/dev/stderr` are those of the daemon."""
     format: Literal["combined", "json"] = "combined"
@@ -85,9 +85,9 @@ class HttpOptions(RelayOptions):
     """One load balancer's options for relaying its requests."""
 
     tries: int = 3
-    """Backends that are tried for one request, each at most once, before the client gets a 502. A request that a
-    backend may have begun to deal with is sent again only if that is safe: GET, HEAD, OPTIONS, PUT and DELETE without a
-    body."""
+    """The number of backends that are tried for one request, each at most once, before the client gets a 502. A request
+    that a backend may have started to process is retried only if that is safe: GET, HEAD, OPTIONS, PUT and DELETE
+    without a body."""
     header_timeout: Duration = field(default=Duration(10.0))
     """How long the header of a request may take from its first byte to its last; then the client gets a 408."""
     request_timeout: Duration = field(default=Duration(60.0))
@@ -102,18 +102,18 @@ class HttpOptions(RelayOptions):
     """The most bytes in the first line and the headers of a request, or of a response. Responses may always have
     32 KiB."""
     keep_alive_timeout: Duration | None = None
-    """How long a client may be silent between two requests; 0: its connection ends with each response. Left out:
+    """How long a client may be silent between two requests; 0: its connection ends with each response. Default:
     `requestTimeout`."""
     reuse_connections: bool = True
     """Whether a connection to a backend is kept for further requests. With `false` it ends with its response."""
     cookie_affinity: str | None = None
-    """The name of a cookie that keeps a client at its backend, also behind a translated address. Its value reveals
-    nothing about the backend."""
+    """The name of a cookie for sticky sessions, which also works behind NAT. Its value reveals nothing about the
+    backend."""
     routes: tuple[Route, ...] = ()
     """Which backends serve a host, or a path and the paths below it: one of the routes that fit. Other requests go
     to the backends that no route names."""
     route_order: Literal["specific", "written"] = "specific"
-    """Which route takes a request that several fit: the most specific one, or the first."""
+    """Which route serves a request that matches several: the most specific route, or the first."""
     error_pages: tuple[ErrorPage, ...] = ()
     """Bodies for the proxy's own errors."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
@@ -124,18 +124,19 @@ class HttpOptions(RelayOptions):
     https_port: int = 443
     """The port that requests are redirected to."""
     request_headers: RequestHeaders = field(factory=RequestHeaders)
-    """Fields that are set and removed in each request, after the proxy has added its own."""
+    """Headers to set and remove in each request, after the proxy has added its own."""
     response_headers: Headers = field(factory=Headers)
-    """Fields that are set and removed in each response, the proxy's own included."""
+    """Headers to set and remove in each response, including the proxy's own responses."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
+    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted and appended to. For other clients
+    these headers are replaced."""
     request_id: bool = False
     """Whether each request gets an `X-Request-Id`, for the backend, the client and the access log. One that a trusted
     proxy gave is kept."""
     access_log: AccessLog | None = None
-    """The access log; left out: none is written."""
+    """The access log; default: none is written."""
     tls: FrontTls | None = None
-    """The TLS settings for clients; left out: without TLS."""
+    """The TLS settings for clients; default: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)
     """The TLS settings for backends of `https://`."""
 
@@ -164,7 +165,7 @@ class HttpOptions(RelayOptions):
         return problems
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
-        """Yield the files that the workers need, each with the path of its key."""
+        """Yield the files that the workers need, each with its path in the configuration."""
         from kubevip_dataplane.pem import PLAIN
 
         yield from find_pem_files(self.tls, self.backend_tls)
@@ -216,7 +217,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
 
 
 def _route(name: str, route: Route, options: HttpOptions) -> Message:
-    """Encode a route. `own` has the options in which it differs from the load balancer, under their keys there."""
+    """Encode a route. `own` holds the options that the route overrides, under the load balancer's keys."""
     redirects = options.redirect_to_https if route.redirect_to_https is None else route.redirect_to_https
     own = {
         "cookieAffinity": route.cookie_affinity,

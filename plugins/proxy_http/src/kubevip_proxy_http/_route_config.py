@@ -14,9 +14,9 @@ from kubevip_dataplane.options import BackendTls, find_bad_timeouts
 from kubevip_proxy_http._message.grammar import TOKEN
 
 #: The longest text that the proxy answers with.
-MOST_TEXT_BYTES = 64 << 10
+MAX_TEXT_BYTES = 64 << 10
 
-#: The proxy writes these fields itself: they say where a message ends, or are about one connection.
+#: The proxy sets these headers itself, because they control message framing or are hop-by-hop.
 _FRAMING = ("connection", "content-length", "keep-alive", "te", "transfer-encoding", "upgrade")
 
 
@@ -25,11 +25,11 @@ class Headers:
     """Changes to the header fields of each request, or of each response."""
 
     set: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
-    """Fields by name; each takes the place of all fields of that name."""
+    """Headers by name. Each replaces all headers of that name."""
     remove: tuple[str, ...] = ()
-    """Names of fields that are left out."""
+    """Names of headers to remove."""
     add: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
-    """Fields by name; each comes in addition to the fields of that name."""
+    """Headers by name. Each is added to the existing headers of that name."""
 
     def __attrs_post_init__(self) -> None:
         problems: list[str] = []
@@ -63,7 +63,7 @@ class RequestHeaders(Headers):
 
 @frozen(kw_only=True)
 class Condition:
-    """A test of one part of a request: `{of: path, ends: [.css, .js]}`. It holds if any of its texts fits."""
+    """A test of one part of a request: `{of: path, ends: [.css, .js]}`. It passes if any of its texts matches."""
 
     of: Literal["host", "path", "query", "method", "field", "source"]
     """The part: the `Host` with its port, the path, the query, the method, a header field, or the client's address."""
@@ -130,8 +130,8 @@ class Rewrite:
 
 def check_content(text: str, content_type: str) -> None:
     """Raise ValueError unless the proxy can answer with that text and type."""
-    if len(text.encode(errors="replace")) > MOST_TEXT_BYTES:
-        raise ValueError(f"text: expected {MOST_TEXT_BYTES >> 10} KiB at most")
+    if len(text.encode(errors="replace")) > MAX_TEXT_BYTES:
+        raise ValueError(f"text: expected {MAX_TEXT_BYTES >> 10} KiB at most")
     if not re.fullmatch(r"[!-~][ -~]{0,199}", content_type):
         raise ValueError(f"contentType: expected a type like text/html, got {content_type[:80]!r}")
 
@@ -167,30 +167,30 @@ class Answer:
 
 @frozen(kw_only=True)
 class Route:
-    """Requests that go to some of the backends only, or are treated in a way of their own.
+    """Requests that go to only some of the backends, or that have their own options.
 
-    Keys that the load balancer has as well default to its values.
+    A key that the load balancer also has defaults to the load balancer's value.
     """
 
     name: str = ""
-    """The route's name in the status and in metrics; left out: its host and path. Routes may share a name."""
+    """The route's name in the status and in metrics; default: its host and path. Routes may share a name."""
     host: ServedName = ""
-    """The host of the requests, or `*.example.org` for all hosts below it; left out: any."""
+    """The host of the requests, or `*.example.org` for all hosts below it; default: any."""
     path: str = "/"
     """The path of the requests, including all paths below it."""
     when: tuple[Condition, ...] = ()
     """Further conditions, which all have to hold; they need `routeOrder: written`."""
     backends: tuple[str, ...] = ()
-    """The backends of this load balancer that serve these requests, as `HOST:PORT`; left out: the backends that no
+    """The backends of this load balancer that serve these requests, as `HOST:PORT`; default: the backends that no
     route names."""
     answer: Answer | None = None
-    """The proxy's own answer, in place of a backend's."""
+    """The proxy's own answer, instead of a backend's."""
     replace_prefix: str | None = None
-    """The path that backends get in place of `path`; `/` strips it. It is changed back in `Location`."""
+    """The path that backends get instead of `path`; `/` strips it. It is changed back in `Location`."""
     rewrite_path: tuple[Rewrite, ...] = ()
     """Changes of the path by regular expressions, one after the other. They are not changed back in `Location`."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients may send the requests that fit, whichever route takes them; others get a 403."""
+    """Networks whose clients may send requests that match this route, whichever route serves them. Others get a 403."""
     redirect_to_https: bool | None = None
     """Whether these requests are redirected to HTTPS."""
     request_headers: RequestHeaders | None = None
@@ -236,19 +236,20 @@ class Route:
         spans = {"connectTimeout": self.connect_timeout, "responseTimeout": self.response_timeout}
         spans["idleTimeout"] = self.idle_timeout
         problems = find_bad_timeouts(**{key: span for key, span in spans.items() if span is not None})
-        if problems := problems + find_bad_cookie(self.cookie_affinity):
+        problems += find_bad_cookie(self.cookie_affinity)
+        if problems:
             raise ValueError("; ".join(problems))
 
     @property
     def takes_requests(self) -> bool:
-        """Whether the route says what its requests get, and is more than a guard."""
+        """Whether the route serves requests, as opposed to only restricting them with `sourceRanges`."""
         keys = (self.answer, self.replace_prefix, self.redirect_to_https, self.request_headers, self.response_headers)
         choice = (self.cookie_affinity, self.client_affinity, self.balance, self.reuse_connections)
         spans = (self.connect_timeout, self.response_timeout, self.idle_timeout)
         return bool(self.backends or self.rewrite_path) or any(it is not None for it in (*keys, *choice, *spans))
 
     def why_misread(self) -> str:
-        """Return why the route would miss the requests that its author means; "" if nothing says so."""
+        """Return why the route probably does not match what its author intended; "" if it looks right."""
         if re.search(r"[*?#^\s]|\$$|/\.\.?(/|$)|//", self.path):
             return (
                 f"path: {self.path[:80]!r} is taken letter by letter; write /admin for it and all below it, or use when"

@@ -48,20 +48,24 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "http", find_files_of_checks(checks), outlook)
             problems += find_tls_problems(balancer, "http", options.tls)
-            problems += _doubt(balancer, options, outlook)
+            problems += _find_likely_mistakes(balancer, options, outlook)
     return evolve(described, problems=tuple(problems))
 
 
-def _doubt(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
-    """Find routes that miss their requests, and an access log without a directory."""
+def _find_likely_mistakes(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
+    """Report routes that probably do not match as intended, and an access log whose directory is missing."""
     for index, route in enumerate(options.routes):
-        if why := route.why_misread():  # of a guard or an answer that is an error already
+        if why := route.why_misread():  # for a route with sourceRanges or an answer, this is already an error
             yield balancer.places.problem(why, "http", "routes", index, severity=Severity.WARNING)
+    if options.access_log is None:
+        return
+    directory = options.access_log.file.parent
+    if str(directory) == "/var/log/kubevip" and outlook.asker != "daemon":
+        return  # systemd makes this directory when it starts the unit
     try:
-        if options.access_log is not None:
-            options.access_log.file.parent.stat()
+        directory.stat()
     except OSError as error:
-        message = f"{error.filename} cannot be used ({error.strerror}): make that folder, or mend the path"
+        message = f"{error.filename} cannot be used ({error.strerror}): create that directory, or fix the path"
         yield balancer.places.problem(message, "http", "accessLog", "file", severity=outlook.severity_of(error))
 
 

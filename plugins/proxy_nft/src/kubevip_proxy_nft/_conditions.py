@@ -15,8 +15,9 @@ if TYPE_CHECKING:
 #: The setting that switches forwarding on, by the version of IP.
 FORWARDING = {4: "net.ipv4.ip_forward", 6: "net.ipv6.conf.all.forwarding"}
 
-#: The share of the table of connections from which on it counts as nearly full, and below which as empty enough again.
-NEARLY_FULL, EMPTIER = 0.9, 0.8
+#: The conntrack table is reported as nearly full from NEARLY_FULL on, until its usage drops below EMPTIER.
+NEARLY_FULL = 0.9
+EMPTIER = 0.8
 
 _ACCEPT_TRANSLATED = "-I FORWARD -m conntrack --ctstate DNAT -j ACCEPT"
 
@@ -31,12 +32,12 @@ class Conditions:
     forwards: Mapping[int, bool] = field(factory=dict[int, bool])
     tracked: int = 0
     """Connections that the kernel tracks, of all programs."""
-    most_tracked: int = 0
+    max_tracked: int = 0
     """The most connections that the kernel can track; 0: not known."""
 
     def fills(self, share: float) -> bool:
-        """Whether so much of the table of connections is in use."""
-        return 0 < self.most_tracked * share <= self.tracked
+        """Return whether at least `share` of the conntrack table is in use."""
+        return 0 < self.max_tracked * share <= self.tracked
 
 
 def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | None:
@@ -52,12 +53,12 @@ def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | N
 
 
 def full_table(conditions: Conditions) -> Finding:
-    """Return the finding for a nearly full table of connections. The text stays while it fills and empties."""
-    most = conditions.most_tracked
+    """Return the finding for a nearly full conntrack table. The text omits the current count, so that it is stable."""
+    maximum = conditions.max_tracked
     return Finding(
-        fact=f"the kernel tracks nearly as many connections as it can ({most:,})",
+        fact=f"the kernel tracks nearly as many connections as it can ({maximum:,})",
         consequence="it drops new ones when the table is full",
-        remedy=f"sysctl -w net.netfilter.nf_conntrack_max={2 * most}",
+        remedy=f"sysctl -w net.netfilter.nf_conntrack_max={2 * maximum}",
     )
 
 
@@ -90,9 +91,9 @@ def examine(conditions: Conditions, versions: Collection[int]) -> Iterator[Findi
         yield Finding(fact="the kernel passes packets on to other machines")
     if conditions.fills(NEARLY_FULL):
         yield full_table(conditions)
-    elif conditions.most_tracked:
+    elif conditions.max_tracked:
         yield Finding(
-            fact=f"the kernel tracks {conditions.tracked:,} of at most {conditions.most_tracked:,} connections"
+            fact=f"the kernel tracks {conditions.tracked:,} of at most {conditions.max_tracked:,} connections"
         )
 
 

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 _FORWARD = 2  # NF_INET_FORWARD
 #: `state_mask` in struct xt_conntrack_mtinfo3, and its bit for DNAT (linux/netfilter/xt_conntrack.h).
-_STATE_MASK, _STATE_DNAT = struct.Struct("=150xH"), 0x80
+_STATE_MASK = struct.Struct("=150xH")
+_STATE_DNAT = 0x80
 
 _FAMILY_NAMES = {INET: "inet", FAMILIES[4].protocol: "ip", FAMILIES[6].protocol: "ip6"}
 
@@ -37,7 +38,7 @@ _FAMILY_NAMES = {INET: "inet", FAMILIES[4].protocol: "ip", FAMILIES[6].protocol:
 async def examine(outlook: Outlook) -> Sequence[Finding]:
     """Return findings about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
     outlook = evolve(outlook, load_balancers=tuple(it for it in outlook.load_balancers if not is_direct(it)))
-    if not outlook.load_balancers:  # direct return needs none of these
+    if not outlook.load_balancers:  # DSR needs none of these
         return ()
     versions = set(_versions(outlook))
     findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
@@ -64,16 +65,16 @@ def _versions(outlook: Outlook) -> Iterator[int]:
 
 def _strict_filters(outlook: Outlook) -> Iterator[Finding]:
     devices = [outlook.devices.get(vip.name, "") for vip in outlook.vips if vip.address.version == 4]
-    for device in dict.fromkeys(devices):
-        if (strict := strict_filter(device, outlook.machine.default_device4)) is not None:
+    for interface in dict.fromkeys(devices):
+        if (strict := strict_filter(interface, outlook.machine.default_device4)) is not None:
             yield Finding(**strict._asdict())
 
 
 def find_dropping_chains(versions: Collection[int]) -> list[tuple[str, str, str]]:
-    """Return family, table and name of each forward chain that drops by default and spares no translated connection.
+    """Return family, table and name of each forward chain that drops by default and has no exception for DNAT.
 
     Docker and ufw have such chains. An accept in one table does not overrule a drop in another, so kubevip's own table
-    cannot help. Rules of iptables-legacy cannot be read here; the daemon notices their effect (`Tally.stuck`).
+    cannot help. Rules of iptables-legacy cannot be read here; the daemon notices their effect (`TrafficCounter.stuck`).
 
     pyroute2 runs an event loop of its own, so call this in a thread.
 
@@ -105,7 +106,8 @@ def _drops_forwarded(chain: Any) -> bool:
 def _matches_translated(rule: Any) -> bool:
     """Whether a rule has `ct status`, or iptables' `--ctstate DNAT`."""
     for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ():
-        kind, data = expression.get_attr("NFTA_EXPR_NAME"), expression.get_attr("NFTA_EXPR_DATA")
+        kind = expression.get_attr("NFTA_EXPR_NAME")
+        data = expression.get_attr("NFTA_EXPR_DATA")
         if kind == "ct" and data.get_attr("NFTA_CT_KEY") == "NFT_CT_STATUS":
             return True
         if kind == "match" and data.get_attr("NFTA_MATCH_NAME") == "conntrack":

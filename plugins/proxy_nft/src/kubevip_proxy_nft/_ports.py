@@ -1,4 +1,4 @@
-"""Checks that no server of this machine has the port of a listener: the kernel would lead its clients elsewhere."""
+"""Checks that no local server uses the port of a listener, because the kernel would divert that server's clients."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from kubevip_dataplane.pool import show_place
 if TYPE_CHECKING:
     from kubevip import Listener
 
-_IP_FREEBIND, _IPV6_FREEBIND = 15, 78  # linux/in.h, linux/in6.h
+# linux/in.h, linux/in6.h
+_IP_FREEBIND = 15
+_IPV6_FREEBIND = 78
 
-#: Addresses that no server asks for (RFC 5737, RFC 3849): a server that has a port there has it on every address.
+#: Documentation addresses (RFC 5737, RFC 3849). If a port is taken on one of them, a server listens on all addresses.
 _UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
 
 
@@ -26,11 +28,11 @@ def refuse_own_server(listener: Listener) -> None:
     """
     if listener.address is None or listener.protocol != "tcp":
         return
-    place = show_place(listener.address, listener.port)
+    endpoint = show_place(listener.address, listener.port)
     address = str(listener.address).partition("%")[0]
     if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
         raise ProxyError(
-            f"load balancer {listener.name!r} cannot listen on {place}/tcp: "
+            f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
             "another process has the port on this address; stop that or choose another port"
         )
 
@@ -40,7 +42,10 @@ def _is_taken(address: str, port: int) -> bool:
     try:
         with socket.socket(socket.AF_INET6 if is_6 else socket.AF_INET) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.setsockopt(*((socket.IPPROTO_IPV6, _IPV6_FREEBIND) if is_6 else (socket.IPPROTO_IP, _IP_FREEBIND)), 1)
+            if is_6:
+                probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+            else:
+                probe.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
             probe.bind((address, port))
     except OSError as error:
         return error.errno == errno.EADDRINUSE
@@ -50,8 +55,8 @@ def _is_taken(address: str, port: int) -> bool:
 def reserve_datagrams(listener: Listener) -> None:
     """Check that no process has the port of `listener`, which is on every address.
 
-    No socket stays: it would swallow datagrams while there is no backend, and clients would wait in vain. Without one
-    the kernel refuses them.
+    The socket is closed again, because it would swallow datagrams while there is no backend. Without a socket, the
+    kernel rejects them, so clients do not wait.
 
     :raises ProxyError: naming the place and the remedy.
     """
@@ -64,5 +69,5 @@ def reserve_datagrams(listener: Listener) -> None:
             reason = "another process has the port; stop that, choose another port, or name virtual IPs in bindTo"
         elif error.errno in (errno.EACCES, errno.EPERM):
             reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
-        place = show_place(None, listener.port)
-        raise ProxyError(f"load balancer {listener.name!r} cannot have {place}/udp: {reason}") from error
+        endpoint = show_place(None, listener.port)
+        raise ProxyError(f"load balancer {listener.name!r} cannot have {endpoint}/udp: {reason}") from error

@@ -17,7 +17,7 @@ from kubevip_proxy_nft._kernel.counters import read_counts
 from kubevip_proxy_nft._kernel.settings import Settings
 from kubevip_proxy_nft._ports import reserve_datagrams
 from kubevip_proxy_nft._rules.table import key_of
-from kubevip_proxy_nft._serving import KernelListener, options_of, place_of
+from kubevip_proxy_nft._serving import KernelListener, bare_listener, options_of
 from kubevip_proxy_nft._translating import TranslatingListener
 
 if TYPE_CHECKING:
@@ -33,21 +33,22 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: How often the kernel's counters are read. With many listeners or connections that takes longer, and the pause is so
-#: many times as long: a hundredth of a processor, however many there are.
-COUNT_SECONDS, COUNT_PAUSE = 5.0, 100
+#: How often the kernel's counters are read. The pause is at least COUNT_PAUSE times as long as the last read took, so
+#: counting never uses more than 1% of a CPU.
+COUNT_SECONDS = 5.0
+COUNT_PAUSE = 100
 
 
 class NftProxy:
     """A `kubevip.abc.Proxy` for TCP and UDP.
 
     :param pool: checks the backends.
-    :param machine: reads the devices of this machine.
+    :param machine: reads the interfaces of this machine.
     :param before: the state that the previous version handed over.
     """
 
     handover_format = 2
-    """Versions that read only the first format cannot go on with this table."""
+    """The format of the handover. Versions that read only format 1 cannot adopt this table."""
 
     def __init__(
         self,
@@ -59,8 +60,11 @@ class NftProxy:
         before: Mapping[str, Any],
     ) -> None:
         self._before = dict(before.get("backends", {}))
-        self._table, self._closer, self._pool = table, closer, pool
-        self._direct, self._tables = direct, (table, *direct.tables.values())
+        self._table = table
+        self._closer = closer
+        self._pool = pool
+        self._direct = direct
+        self._tables = (table, *direct.tables.values())
         self._settings = Settings(machine, self._notify_all)
         self._served: dict[KernelListener, None] = {}
 
@@ -89,10 +93,11 @@ class NftProxy:
         while True:
             repairs = await self._table.repairs.wait_for_change(repairs)
             for served in self._list_translating():
-                served.note_gap()
+                served.retry_refused_udp()
 
     async def _count(self) -> None:
-        limiter, is_refused = CapacityLimiter(1), False
+        limiter = CapacityLimiter(1)
+        is_refused = False
         while True:
             took = 0.0
             if listeners := frozenset(served.key for served in self._list_translating()):
@@ -102,7 +107,7 @@ class NftProxy:
                     async for served in in_turns(self._list_translating()):
                         served.count(counts.get(served.key, {}))
                     is_refused = False
-                except OSError as error:  # while the table is made anew
+                except OSError as error:  # while the table is made again
                     log.log(logging.DEBUG if is_refused else logging.INFO, "connections are not counted: %s", error)
                     is_refused = True
             await sleep(max(COUNT_SECONDS, took * COUNT_PAUSE))
@@ -134,7 +139,7 @@ class NftProxy:
     async def _prepared(
         self, listener: Listener, report: Callable[[ListenerHealth], None], *, listens: bool
     ) -> AsyncGenerator[KernelListener]:
-        before = self._before.pop(key_of(place_of(listener)).hex(), ())
+        before = self._before.pop(key_of(bare_listener(listener)).hex(), ())
         served: KernelListener
         if options_of(listener).direct:
             served = DirectListener(self._direct, self._pool, listener, report, before)
@@ -152,7 +157,7 @@ class NftProxy:
             async with create_task_group() as tg:
                 if isinstance(served, TranslatingListener):
                     served.tasks = tg
-                    tg.start_soon(served.endings.run)
+                    tg.start_soon(served.drainer.run)
                 try:
                     yield served
                 finally:
@@ -163,10 +168,11 @@ class NftProxy:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Leave the table at work without this process; see `kubevip.abc.SupportsHandover`."""
+        """Keep the table balancing during an upgrade; see `kubevip.abc.SupportsHandover`."""
 
         def describe() -> Handover:
-            table, of_pool = self._table.describe(), self._pool.hand_over()
+            table = self._table.describe()
+            of_pool = self._pool.hand_over()
             backends = {served.key.hex(): served.describe() for served in self._served}
             direct = {f"table{it.version}": it.describe() for it in self._direct.tables.values() if it.listeners}
             return evolve(of_pool, state={**of_pool.state, "table": table, "backends": backends, **direct})

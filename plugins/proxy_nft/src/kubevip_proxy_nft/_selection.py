@@ -42,10 +42,10 @@ def select(
 ) -> tuple[tuple[Target, ...], dict[str, str]]:
     """Return where new connections go, and why backends are down, by `str(backend)`.
 
-    Backups have their turn while no other one is up, as in user space.
+    Backups are used only while no other backend is up, as in the user space proxies.
 
     :param down: the reasons that are known already.
-    :param versions: those of IP in which clients come; the kernel translates none into the other.
+    :param versions: the IP versions of the clients. The kernel does not translate between IPv4 and IPv6.
     """
     reasons = dict(down)
     up: list[tuple[Backend, Target]] = []
@@ -60,5 +60,5 @@ def select(
             reasons[str(backend)] = "the kernel leads nobody to a loopback address: name one of this machine's others"
         else:
             up.append((backend, target))
-    used = [it for it in up if not it[0].is_backup] or up
+    used = [(backend, target) for backend, target in up if not backend.is_backup] or up
     return tuple(target for _, target in used), reasons

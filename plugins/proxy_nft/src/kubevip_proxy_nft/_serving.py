@@ -1,6 +1,6 @@
 """One listener in the kernel: its backends, and its health.
 
-A listener that stands by checks its backends, and has its rules in the kernel already. So a takeover waits neither for
+A listener that stands by checks its backends, and has its rules in the kernel already. So a failover waits neither for
 a check nor for a transaction.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 from attrs import evolve
 
@@ -20,14 +20,14 @@ from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import key_of
 from kubevip_proxy_nft._selection import read_address, select, without_other_versions
-from kubevip_proxy_nft._tally import Tally
+from kubevip_proxy_nft._traffic import TrafficCounter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Tenure
     from kubevip_dataplane.pool import WorkerPool
-    from kubevip_proxy_nft._endings import Described
+    from kubevip_proxy_nft._draining import Described
     from kubevip_proxy_nft._kernel.counters import Counted
     from kubevip_proxy_nft._kernel.kept_table import KeptTable
     from kubevip_proxy_nft._rules.connections import End
@@ -58,20 +58,21 @@ class KernelListener(ABC):
         *,
         is_bound: bool,
     ) -> None:
-        self._table, self._listener = table, listener
+        self._table = table
+        self._listener = listener
         self._health = HealthTeller(listener.name, report)
         self._watch = BackendWatch(pool, listener.backends, _check_of(listener), self._update)
-        self._balanced = _with_options(place_of(listener), listener)
+        self._balanced = _with_options(bare_listener(listener), listener)
         self.key = key_of(self._balanced)
         """The listener's key in the table."""
-        self._tally = Tally()
+        self._traffic_counter = TrafficCounter()
         self._is_bound = is_bound
         self._drain_seconds = 0.0 if is_bound else listener.drain_seconds
         self._is_listening = self._is_leaving = False
         self._backends: Sequence[Backend] = ()
         self._down: dict[str, str] = {}
         # These follow from the backends, or from the counters. The result of a check changes none of them.
-        self._made_of: Mapping[str, Backend] | None = None
+        self._backends_source: Mapping[str, Backend] | None = None
         self._known: dict[End, Backend] = {}  # the backends whose addresses are known
         self._used: set[str] = set()
         self._traffic: dict[str, Traffic] | None = None
@@ -85,14 +86,15 @@ class KernelListener(ABC):
 
     @abstractmethod
     def set_drain(self, seconds: float) -> None:
-        """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`, in one transaction; see `kubevip.abc.SupportsEdits`."""
+        """Apply the edited `listener` in one transaction; see `kubevip.abc.SupportsEdits`."""
         if options_of(listener).direct != self.is_direct:
             return False
         self._balanced = _with_options(self._balanced, listener)
-        self._listener, self._health.name = listener, listener.name
+        self._listener = listener
+        self._health.name = listener.name
         if not self._is_bound:
             self._drain_seconds = listener.drain_seconds
         self._watch.set_check(_check_of(listener))
@@ -143,28 +145,28 @@ class KernelListener(ABC):
 
     def count(self, counts: Mapping[bytes, Counted]) -> None:
         """Record the kernel's counters, by the keys of backends."""
-        if self._tally.add(counts):
+        if self._traffic_counter.add(counts):
             self.report_health()
 
     def report_health(self) -> None:
         """Report the listener's health to the core, if it has changed."""
         self._traffic = None
-        self._tell_health()
+        self._publish_health()
 
-    def _tell_health(self) -> None:
+    def _publish_health(self) -> None:
         if self._is_leaving:
             return
         if self._traffic is None:
             self._traffic = {str(backend): self._traffic_of(end) for end, backend in self._known.items()}
         problem, is_unusable = self._find_problem()
-        is_dark = self._listener.health_check is not None and bool(self._used) and self._used <= self._down.keys()
+        is_all_down = self._listener.health_check is not None and bool(self._used) and self._used <= self._down.keys()
         self._health.tell(
             self._backends,
             self._down,
-            connections=self._tally.connections,
-            accepted=self._tally.accepted,
+            connections=self._traffic_counter.connections,
+            accepted=self._traffic_counter.accepted,
             problem=problem,
-            is_unusable=is_dark or is_unusable,
+            is_unusable=is_all_down or is_unusable,
             traffic=self._traffic,
             warning=self._find_warning(),
         )
@@ -172,7 +174,7 @@ class KernelListener(ABC):
     # The parts that differ
 
     def _begin(self) -> None:  # noqa: B027 -- not every listener needs that
-        """Give the rules their effect."""
+        """Activate the rules."""
 
     @abstractmethod
     def _apply(self, targets: Sequence[Target]) -> None:
@@ -199,26 +201,28 @@ class KernelListener(ABC):
         """Give the kernel the backends for new connections, and report the health to the core."""
         if self._is_leaving:
             return
-        if self._made_of is not self._watch.by_key:
+        if self._backends_source is not self._watch.by_key:
             self._read_backends()
         targets, is_waiting = self._choose_targets()
         self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
         if not (is_waiting and self._table.has_inherited(self.key)):  # else the previous version's backends go on
             self._apply(targets)
-        self._tell_health()
+        self._publish_health()
 
     def _read_backends(self) -> None:
         address_of = self._watch.address
-        self._made_of, self._traffic = self._watch.by_key, None
+        self._backends_source = self._watch.by_key
+        self._traffic = None
         self._backends = without_other_versions(self._watch.backends, self._balanced.versions)
         self._used = {str(it) for it in self._backends if it.weight}
         self._known = {(read_address(host), it.port): it for it in self._backends if (host := address_of(it))}
 
     def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
-        """Return the backends for new connections, and whether these only bridge the time until a check answers."""
+        """Return the backends for new connections, and whether they are provisional until a first check completes."""
         watch = self._watch
         unchecked = watch.unchecked()
-        if self._listener.health_check is None:  # nobody has asked for the default check, so no client waits for it
+        # The user did not configure a check, so clients do not wait for the default check.
+        if self._listener.health_check is None:
             unchecked = {str(it) for it in self._backends if watch.address(it) is None} & {*unchecked}
         checked = [it for it in self._backends if str(it) not in unchecked] if unchecked else self._backends
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
@@ -233,7 +237,7 @@ class KernelListener(ABC):
 
     @property
     def _closes_when_down(self) -> bool:
-        """In UDP connections always end with their backend: a client that keeps its port would keep it for ever."""
+        """Whether connections end when their backend is down. UDP flows always do, or a client could stay stuck."""
         check = self._listener.health_check
         return self._listener.protocol == "udp" or (check is not None and check.close_connections)
 
@@ -246,7 +250,7 @@ def _check_of(listener: Listener) -> BackendCheck | None:
     return listener.health_check or (DEFAULT_CHECK if listener.protocol == "tcp" else None)
 
 
-def place_of(listener: Listener) -> Balanced:
+def bare_listener(listener: Listener) -> Balanced:
     """Return a listener without its options and backends."""
     address = None if listener.address is None else ip_address(str(listener.address).partition("%")[0])
     return Balanced(transport=TRANSPORTS[listener.protocol], address=address, port=listener.port)
@@ -265,9 +269,11 @@ def options_of(listener: Listener) -> NftOptions:
 
 def _with_options(balanced: Balanced, listener: Listener) -> Balanced:
     options = options_of(listener)
-    return evolve(
-        balanced,
-        is_masqueraded=options.masquerade,
-        draws="source" if options.client_affinity else "turns" if options.balance == "roundRobin" else "random",
-        sources=options.source_ranges,
-    )
+    draws: Literal["random", "turns", "source"]
+    if options.client_affinity:
+        draws = "source"
+    elif options.balance == "roundRobin":
+        draws = "turns"
+    else:
+        draws = "random"
+    return evolve(balanced, is_masqueraded=options.masquerade, draws=draws, sources=options.source_ranges)

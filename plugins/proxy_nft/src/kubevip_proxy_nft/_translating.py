@@ -1,4 +1,4 @@
-"""One listener whose connections the kernel translates. An order gives the rules of a standby their effect."""
+"""A listener that the kernel balances with NAT. A standby node has the rules too; a control packet activates them."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from attrs import evolve
 
 from kubevip.errors import ProxyError
 from kubevip_proxy_nft import _conditions
-from kubevip_proxy_nft._endings import Endings
+from kubevip_proxy_nft._buckets import ORDERS
+from kubevip_proxy_nft._draining import Drainer
 from kubevip_proxy_nft._kernel.settings import is_local
 from kubevip_proxy_nft._ports import refuse_own_server
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._rules.table import elements_of, end_of
-from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, place_of
-from kubevip_proxy_nft._turns import ORDERS
+from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, bare_listener
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from kubevip import Listener, ListenerHealth
     from kubevip_dataplane.pool import Traffic, WorkerPool
-    from kubevip_proxy_nft._endings import Described
+    from kubevip_proxy_nft._draining import Described
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.settings import Settings
     from kubevip_proxy_nft._kernel.table import Table
@@ -56,8 +56,10 @@ class TranslatingListener(KernelListener):
         is_bound: bool,
     ) -> None:
         super().__init__(table, pool, listener, report, is_bound=is_bound)
-        self._translations, self._settings, self._versions = table, settings, set[int]()
-        self.endings = Endings(closer, place_of(listener), table.settle, before)
+        self._translations = table
+        self._settings = settings
+        self._versions = set[int]()
+        self.drainer = Drainer(closer, bare_listener(listener), table.settle, before)
         self.tasks: TaskGroup | None = None
         """The proxy's task group for this listener, until the listener is left."""
         self._closed = Event()  # of the last tenure: `close` need not wait any longer
@@ -66,12 +68,12 @@ class TranslatingListener(KernelListener):
     def set_drain(self, seconds: float) -> None:
         """See `KernelListener.set_drain`."""
         self._drain_seconds = seconds
-        self.endings.set_drain(seconds)
+        self.drainer.set_drain(seconds)
 
     def relay(self) -> None:
         """Note that the address is there."""
-        self._plan_endings(self._balanced.targets)
-        self.note_gap()
+        self._plan_draining(self._balanced.targets)
+        self.retry_refused_udp()
         super().relay()
 
     async def close(self) -> None:
@@ -85,7 +87,7 @@ class TranslatingListener(KernelListener):
             if self._is_leaving or self.tasks is None:
                 with move_on_after(SETTLE_SECONDS):
                     await self._table.settle()
-                await self.endings.end_all(self._drain_seconds)
+                await self.drainer.end_all(self._drain_seconds)
             else:
                 self.tasks.start_soon(self._end_connections, self._closed)
                 await self._closed.wait()
@@ -97,7 +99,7 @@ class TranslatingListener(KernelListener):
 
     async def _end_connections(self, closed: Event) -> None:
         with CancelScope(shield=True):  # bounded by the drain
-            await self.endings.end_all(self._drain_seconds, is_called_off=closed.is_set)
+            await self.drainer.end_all(self._drain_seconds, is_cancelled=closed.is_set)
         closed.set()
 
     async def leave(self) -> None:
@@ -109,12 +111,12 @@ class TranslatingListener(KernelListener):
 
     def describe(self) -> list[Described]:
         """See `KernelListener.describe`."""
-        return self.endings.describe()
+        return self.drainer.describe()
 
-    def note_gap(self) -> None:
+    def retry_refused_udp(self) -> None:
         """Give backends to the clients of UDP that began to send while the kernel had none for them."""
         if self._listener.protocol == "udp" and self._is_listening:
-            self.endings.forget_refused()
+            self.drainer.forget_refused()
 
     def _begin(self) -> None:
         refuse_own_server(self._listener)
@@ -124,26 +126,31 @@ class TranslatingListener(KernelListener):
                 self._translations.serve(self._balanced.address, self)
             except OSError as error:
                 self._translations.stop_serving(self._balanced.address, self)
-                raise ProxyError(f"load balancer {self._listener.name!r}: no packet leaves by lo: {error}") from error
+                raise ProxyError(f"load balancer {self._listener.name!r}: cannot send on lo: {error}") from error
 
     def _apply(self, targets: Sequence[Target]) -> None:
-        before, self._versions = self._versions, {target.address.version for target in targets}
+        before = self._versions
+        self._versions = {target.address.version for target in targets}
         if self._versions - before:
-            self.note_gap()
-        self._plan_endings(targets)
-        balanced, had = self._balanced, tuple(self.endings.had)
+            self.retry_refused_udp()
+        self._plan_draining(targets)
+        balanced = self._balanced
+        used_backends = tuple(self.drainer.used_backends)
 
         def make_elements() -> dict[str, Elements]:
-            former = frozenset(Target(address=address, port=port) for address, port in had)
+            former = frozenset(Target(address=address, port=port) for address, port in used_backends)
             return elements_of(evolve(balanced, former=former), ORDERS[balanced.draws])
 
         self._table.put(self.key, self, make_elements)
 
-    def _plan_endings(self, targets: Sequence[Target]) -> None:
-        known, is_udp = self._known, self._listener.protocol == "udp"
-        backends = self.endings.had | known if self._is_listening else {}  # on standby others may lead connections
+    def _plan_draining(self, targets: Sequence[Target]) -> None:
+        known = self._known
+        is_udp = self._listener.protocol == "udp"
+        backends = (
+            self.drainer.used_backends | known if self._is_listening else {}
+        )  # on standby others may lead connections
         ends = ((it.address, it.port) for it in targets if backends)
-        self.endings.plan(
+        self.drainer.plan(
             {end: backend for end in ends if (backend := backends.get(end)) is not None},
             known,
             {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else (),
@@ -157,11 +164,11 @@ class TranslatingListener(KernelListener):
         return problem, bool(problem) and bool(self._settings.find_lack_of_forwarding(self._balanced))
 
     def _find_blockage(self) -> str:
-        """Describe the problem if new connections do not leave this machine, unless its own servers get them."""
-        for target in self._balanced.targets if self._tally.stuck else ():
-            if end_of(target.address, target.port) in self._tally.stuck and not is_local(target.address):
+        """Return a message if new connections to remote backends are not being forwarded; otherwise ""."""
+        for target in self._balanced.targets if self._traffic_counter.stuck else ():
+            if end_of(target.address, target.port) in self._traffic_counter.stuck and not is_local(target.address):
                 return _conditions.show(_conditions.blocked(target.address.version))
         return ""
 
     def _traffic_of(self, end: End) -> Traffic:
-        return self._tally.of(end_of(*end), has_bytes=not self._translations.has_flowtable)
+        return self._traffic_counter.of(end_of(*end), has_bytes=not self._translations.has_flowtable)

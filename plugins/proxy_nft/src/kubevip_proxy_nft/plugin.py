@@ -28,24 +28,24 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
     from kubevip_proxy_nft._direct.probes import Probes
     from kubevip_proxy_nft._direct.table import DirectTable
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
-    from kubevip_proxy_nft._kernel.settings import subnet_devices
+    from kubevip_proxy_nft._kernel.settings import subnet_interfaces
     from kubevip_proxy_nft._kernel.table import keep_table, open_table
     from kubevip_proxy_nft._kernel.tickles import open_tickles
     from kubevip_proxy_nft._proxy import NftProxy
 
-    devices = subnet_devices(host.machine()) if config.flowtable else ()
+    devices = subnet_interfaces(host.machine()) if config.flowtable else ()
     before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
     async with (
         open_table(host, devices, before.get("table")) as table,
         keep_table(host, partial(DirectTable, table.name, 4), before.get("table4")) as table4,
         keep_table(host, partial(DirectTable, table.name, 6), before.get("table6")) as table6,
         open_pool("kubevip_dataplane.tcp", 1, host.rng, host.handed_over, state_dir=host.state_dir) as pool,
-        open_tickles() as tell,
+        open_tickles() as send_tickles,
         create_task_group() as tg,
     ):
-        with closing(ConnectionCloser(tell)) as closer:
+        with closing(ConnectionCloser(send_tickles)) as closer:
             tables = {4: table4, 6: table6}
-            direct = DirectReturn(tables, Flows(tables, host.notes, tell), Probes(tables))
+            direct = DirectReturn(tables, Flows(tables, host.notes, send_tickles), Probes(tables))
             proxy = NftProxy(table, closer, direct, pool, host.machine, before)
             tg.start_soon(proxy.run)
             try:

@@ -48,9 +48,9 @@ class Route:
     backends: tuple[str, ...]
     """The backends of this load balancer that serve these connections, as `HOST:PORT`."""
     name: str = ""
-    """The route's name in the status and in metrics; left out: its server name."""
+    """The route's name in the status and in metrics; default: its server name."""
     health_check: BackendCheck | None = None
-    """The check of these backends; left out: the load balancer's."""
+    """The check of these backends; default: the load balancer's."""
 
     def __attrs_post_init__(self) -> None:
         is_end = self.server_name[:1] == "*" and self.server_name[1:2] != "."
@@ -74,10 +74,10 @@ class TcpOptions(RelayOptions):
     """Whether each connection to a backend begins with the address of its client (PROXY protocol), and in which
     version. Only for backends that expect it."""
     tls: WorkerTls | None = None
-    """With it the proxy terminates TLS, and backends get the plain bytes; left out: all bytes pass unchanged."""
+    """With it the proxy terminates TLS, and backends get the plain bytes; default: all bytes pass unchanged."""
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
-        """Yield the files that the workers need, each with the path of its key."""
+        """Yield the files that the workers need, each with its path in the configuration."""
         return find_pem_files(self.tls, BackendTls())
 
     def find_problems(self) -> list[str]:

@@ -1,8 +1,9 @@
-"""The backends of one listener: which comes next, and which answered the last connection (passive health).
+"""Chooses the backend for each connection of a listener, and tracks passive health from failed connections.
 
-A backend that refused or stayed silent is left out for `RETRY_SECONDS`; after that one connection at a time finds out
-whether it is back. When no other is left, backends that refused are tried all the same, because a refusal costs a
-client nothing and a backend that came back serves at once; a silent one would cost each client the whole timeout.
+A backend that refused a connection or timed out is skipped for `RETRY_SECONDS`. After that, one connection at a time
+tests whether it is back. If no other backend is left, backends that refused are tried anyway, because a refusal is
+immediate and the backend may have recovered. Backends that timed out are not tried, because each client would wait for
+the whole timeout.
 
 A backend that has not answered its first check or lookup gets no client. A client that has no other backend waits.
 
@@ -21,33 +22,33 @@ from kubevip_dataplane._backends.target import Target
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-#: How long a backend that failed is left out.
+#: How long a backend is skipped after a failed connection.
 RETRY_SECONDS = 2.0
 
-#: The part of its share that a backend begins with, and the number of steps in which that grows to the whole.
+#: Slow start: the fraction of its weight that a backend starts with, and the number of steps up to the full weight.
 FIRST_SHARE = 0.1
 STEPS = 50
 
 
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit, or is unchecked.
 BUSY = Target("busy", "", 0)
-#: Counts the bytes of a client while that has no backend.
+#: A placeholder that counts the bytes of a client that has no backend yet.
 NOBODY = Target("nobody", "", 0)
 
 
-class _Share(NamedTuple):
-    """The backends of a route that have passed their checks, by index; `circle`: their turns, if all count alike."""
+class _Candidates(NamedTuple):
+    """The indexes of a route's healthy backends. `rotation` cycles through them, if all have the same weight."""
 
     main: Sequence[int]
     backups: Sequence[int]
-    circle: Iterator[Target] | None
+    rotation: Iterator[Target] | None
 
 
 class Backends:
-    """The backends that new connections may use; pure: `now` is any clock that does not jump, in seconds.
+    """The backends that new connections may use. Does no I/O; `now` is the time of a monotonic clock, in seconds.
 
-    :param is_least_first: the backend with the fewest clients for its weight comes next, regardless of turns.
-    :param most_each: the most clients of one backend at a time; 0: no limit.
+    :param is_least_first: use least connections (relative to the weight) instead of round robin.
+    :param most_each: the maximum number of concurrent clients of one backend; 0 means no limit.
     :param slow_seconds: how long the share of a backend grows after it came up, or was added.
     :param routed: the backends that any route names.
     """
@@ -62,24 +63,26 @@ class Backends:
         routed: frozenset[str] = frozenset(),
     ) -> None:
         self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
-        self._shares: dict[Callable[[str], bool] | None, _Share] = {}  # by `among`
+        self._candidates: dict[Callable[[str], bool] | None, _Candidates] = {}  # by `among`
         self._drained: list[Target] = []
-        self._growing: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
-        self._grow_at = 0.0
+        self._slow_starts: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
+        self._next_ramp_at = 0.0
         self.keys: frozenset[str] = frozenset()
-        """The keys of all backends, including the resting ones."""
+        """The keys of all backends, including the inactive ones."""
         self._targets: tuple[Target, ...] = ()
-        self._resting: list[Target] = []
+        self._inactive: list[Target] = []
         self._unchecked: Sequence[Target] = ()
-        self._has_started = False  # the backends of the start begin alike, whichever passes its check first
-        self._turns, self._own = RoundRobin(()), Rendezvous((), ())
-        self._circle: Iterator[Target] | None = None  # the turns while all are up and of equal weight
-        self._all: Sequence[int] = ()
+        self._has_started = False  # the initial backends skip slow start, whichever passes its check first
+        self._round_robin = RoundRobin(())
+        self._rendezvous = Rendezvous((), ())
+        # The fast path, while all backends are up and have equal weights.
+        self._rotation: Iterator[Target] | None = None
+        self._main: Sequence[int] = ()
         self._backups: Sequence[int] = ()
-        self._is_even = False
+        self._can_rotate = False
         self._down = 0
         self.changes = 0
-        """Grows whenever a backend goes down, comes up or fails for another reason."""
+        """A counter that grows whenever a backend goes down, comes up, or fails for a different reason."""
         self.configure(is_least_first=is_least_first, most_each=most_each, slow_seconds=slow_seconds, routed=routed)
         self.replace(targets)
 
@@ -92,14 +95,17 @@ class Backends:
         routed: frozenset[str],
         has_one_backup: bool = False,
     ) -> None:
-        """Choose by these settings from the next `replace` on; see the class.
+        """Apply these settings, from the next call of `replace` on. The class docstring describes them.
 
-        :param has_one_backup: only the first backup that is up steps in.
+        :param has_one_backup: use only the first backup that is up, instead of all backups.
         """
-        self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
-        self._routed, self._has_one_backup = routed, has_one_backup
+        self._uses_least_connections = is_least_first
+        self._max_per_backend = most_each
+        self._slow_seconds = slow_seconds
+        self._routed = routed
+        self._has_one_backup = has_one_backup
         if not slow_seconds:
-            self._growing = {}
+            self._slow_starts = {}
 
     def __len__(self) -> int:
         return len(self._targets)
@@ -107,14 +113,16 @@ class Backends:
     def replace(self, targets: Iterable[Target]) -> None:
         """Use `targets` from now on; targets that stay (same key and address) keep their state.
 
-        Targets of weight 0 rest: no new connection may use them, but their traffic is still counted. So does an
-        address that has left the answer for a name, for as long as it has connections and the name is configured.
+        A target of weight 0 is inactive: it gets no new connections, but its traffic is still counted. An address that
+        DNS no longer returns also stays inactive, as long as it has connections and its name is configured.
         """
         targets = tuple(targets)
-        known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._resting)}
-        self._resting, self._drained = [], []
-        grew = {self._targets[index]: since for index, since in self._growing.items()}
-        self._growing, self._grow_at = {}, 0.0
+        known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._inactive)}
+        self._inactive = []
+        self._drained = []
+        slow_starts = {self._targets[index]: since for index, since in self._slow_starts.items()}
+        self._slow_starts = {}
+        self._next_ramp_at = 0.0
         kept: list[Target] = []
         keys: set[str] = set()
         for target in targets:
@@ -122,47 +130,60 @@ class Backends:
             old = known.get((target.key, target.address, target.is_encrypted))
             if not target.weight:
                 if old is not None:
-                    old.weight, old.reason, old.is_silent, old.is_asked = 0, "", False, False
-                    old.illness, old.aliases = target.illness, target.aliases or old.aliases
+                    old.weight = 0
+                    old.reason = ""
+                    old.is_silent = False
+                    old.is_asked = False
+                    old.illness = target.illness
+                    old.aliases = target.aliases or old.aliases
                 if old is not None or target.is_drained:
-                    self._resting.append(old or target)
+                    self._inactive.append(old or target)
                 if target.is_drained and not target.illness:
                     self._drained.append(old or target)
                 continue
             if old is not None:
-                if old in grew:
-                    self._growing[len(kept)] = grew[old]
+                if old in slow_starts:
+                    self._slow_starts[len(kept)] = slow_starts[old]
                 if not old.weight or (old.illness and not target.illness):
-                    self._grow_from_now(len(kept))
-                old.weight, old.illness, old.is_backup = target.weight, target.illness, target.is_backup
-                old.name, old.aliases, old.path = target.name, target.aliases, target.path
+                    self._begin_slow_start(len(kept))
+                old.weight = target.weight
+                old.illness = target.illness
+                old.is_backup = target.is_backup
+                old.name = target.name
+                old.aliases = target.aliases
+                old.path = target.path
                 target = old
             elif known and self._has_started:
-                self._grow_from_now(len(kept))
+                self._begin_slow_start(len(kept))
             kept.append(target)
         names = frozenset(name for target in targets for name in (target.key, *target.aliases))
         for old in known.values():
             if old.connections and old.key not in keys and old.is_among(names):
                 keys.add(old.key)
-                old.weight, old.reason, old.is_silent, old.is_asked = 0, "", False, False
-                self._resting.append(old)
+                old.weight = 0
+                old.reason = ""
+                old.is_silent = False
+                old.is_asked = False
+                self._inactive.append(old)
         self._unchecked = [target for target in targets if target.is_unchecked]
         self._has_started = self._has_started or bool(targets and not self._unchecked)
-        self.keys, self._targets = frozenset(keys), tuple(kept)
+        self.keys = frozenset(keys)
+        self._targets = tuple(kept)
         weights = [target.weight for target in kept]
-        self._turns, self._own = RoundRobin(weights), Rendezvous([target.key for target in kept], weights)
-        well = [index for index, target in enumerate(kept) if not target.illness]
-        self._backups = [index for index in well if kept[index].is_backup]
-        self._all = [index for index in well if not kept[index].is_backup]
+        self._round_robin = RoundRobin(weights)
+        self._rendezvous = Rendezvous([target.key for target in kept], weights)
+        healthy = [index for index, target in enumerate(kept) if not target.illness]
+        self._backups = [index for index in healthy if kept[index].is_backup]
+        self._main = [index for index in healthy if not kept[index].is_backup]
         self._down = sum(1 for target in kept if target.reason)
-        self._is_even = not self._most_each and not self._unchecked and len({*weights}) == 1
-        self._shares.clear()
-        self._circle = None if self._is_least_first else self._share(None).circle
+        self._can_rotate = not self._max_per_backend and not self._unchecked and len({*weights}) == 1
+        self._candidates.clear()
+        self._rotation = None if self._uses_least_connections else self._find_candidates(None).rotation
         self._of_routes.clear()
         self.changes += 1
 
     def of_route(self, names: frozenset[str]) -> Callable[[str], bool]:
-        """Return `among` for a route that names these backends; without names, for the backends that no route names."""
+        """Return the `among` filter for a route with these backends. Empty `names` selects the backends of no route."""
         among = self._of_routes.get(names)
         if among is None:
             targets = (*self._targets, *self._unchecked, *self._drained)
@@ -182,38 +203,40 @@ class Backends:
         rather: Callable[[str], bool] | None = None,
         is_least_first: bool | None = None,
     ) -> Target | None:
-        """Return the backend for a connection that has tried `tried`; None when there is none to try; maybe `BUSY`.
+        """Return the backend for a connection that has already tried the backends in `tried`.
+
+        Return None if no backend is left to try, and `BUSY` if the client has to wait.
 
         :param among: returns whether the backend of a key may be chosen; None: all may.
         :param rather: returns whether the backend of a key is preferred while it is up.
-        :param client: connections with the same value get the same backend while that is up; "": all take turns.
+        :param client: the key for sticky sessions: equal keys get the same backend while it is up. "" turns that off.
         :param is_least_first: replaces the setting of that name for this choice.
 
-        The caller reports the outcome: `answered` or `failed`, or `spared` when it gave up before knowing.
+        The caller must report the outcome with `answered` or `failed`, or with `spared` if it abandoned the attempt.
         """
-        is_free = not tried and not self._down and rather is None
-        takes_turns = is_free and not client and not self._growing
-        if takes_turns and among is None and self._circle is not None and not is_least_first:
-            return next(self._circle)
-        share = self._shares.get(among) or self._share(among)
-        is_least_first = self._is_least_first if is_least_first is None else is_least_first
-        if takes_turns and share.circle is not None and not is_least_first:
-            return next(share.circle)
+        is_unrestricted = not tried and not self._down and rather is None
+        is_round_robin = is_unrestricted and not client and not self._slow_starts
+        if is_round_robin and among is None and self._rotation is not None and not is_least_first:
+            return next(self._rotation)
+        eligible = self._candidates.get(among) or self._find_candidates(among)
+        is_least_first = self._uses_least_connections if is_least_first is None else is_least_first
+        if is_round_robin and eligible.rotation is not None and not is_least_first:
+            return next(eligible.rotation)
         if rather is not None and self._drained and (target := self._find_drained(now, tried, among, rather)):
             return target
-        if self._unchecked and self._awaits_check(share, tried, among):
+        if self._unchecked and self._awaits_check(eligible, tried, among):
             return BUSY
-        if self._growing and now >= self._grow_at:
-            self._grow(now)
-        usable = share.main if is_free and share.main else self._usable(share, now, tried)
-        if self._most_each:
-            free = [index for index in usable if self._targets[index].connections < self._most_each]
+        if self._slow_starts and now >= self._next_ramp_at:
+            self._ramp_up_weights(now)
+        usable = eligible.main if is_unrestricted and eligible.main else self._usable(eligible, now, tried)
+        if self._max_per_backend:
+            free = [index for index in usable if self._targets[index].connections < self._max_per_backend]
             if usable and not free:
                 return BUSY
             usable = free
         if rather is not None:
             usable = [index for index in usable if rather(self._targets[index].key)] or usable
-        index = self._next(usable, client, is_least_first)
+        index = self._pick(usable, client, is_least_first)
         if index is None:
             return None
         target = self._targets[index]
@@ -221,16 +244,21 @@ class Backends:
             target.is_asked = True
         return target
 
-    def _share(self, among: Callable[[str], bool] | None) -> _Share:
-        """Return the backends that `among` allows; the result is kept, so that a route costs only its own backends."""
+    def _find_candidates(self, among: Callable[[str], bool] | None) -> _Candidates:
+        """Return the backends that `among` allows.
+
+        The result is cached, so a request scans only its route's backends.
+        """
         main, backups = (
             [index for index in some if among is None or among(self._targets[index].key)]
-            for some in (self._all, self._backups)
+            for some in (self._main, self._backups)
         )
-        share = _Share(main, backups, cycle([self._targets[it] for it in main]) if self._is_even and main else None)
+        eligible = _Candidates(
+            main, backups, cycle([self._targets[it] for it in main]) if self._can_rotate and main else None
+        )
         if among is None or among in self._of_routes.values():  # a caller's own function may be new each time
-            self._shares[among] = share
-        return share
+            self._candidates[among] = eligible
+        return eligible
 
     def _find_drained(
         self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None, rather: Callable[[str], bool]
@@ -239,83 +267,92 @@ class Backends:
         for target in self._drained:
             is_allowed = rather(target.key) and (among is None or among(target.key))
             if is_allowed and target not in tried and self._is_usable(target, now):
-                return BUSY if 0 < self._most_each <= target.connections else target
+                return BUSY if 0 < self._max_per_backend <= target.connections else target
         return None
 
-    def _awaits_check(self, share: _Share, tried: Collection[Target], among: Callable[[str], bool] | None) -> bool:
-        """Return whether an unchecked backend may turn out better than all that have passed: a backup is no match."""
-        awaited = [it.is_backup for it in self._unchecked if among is None or among(it.key)]
-        if not awaited or self._untried(share.main, tried):
-            return False
-        return not all(awaited) or not self._untried(share.backups, tried)
+    def _awaits_check(
+        self, eligible: _Candidates, tried: Collection[Target], among: Callable[[str], bool] | None
+    ) -> bool:
+        """Return whether the client should wait for a backend's first check.
 
-    def _usable(self, share: _Share, now: float, tried: Collection[Target]) -> Sequence[int]:
+        It waits if no healthy backend is left, or if only backups are left and a main backend is still unchecked.
+        """
+        awaited = [it.is_backup for it in self._unchecked if among is None or among(it.key)]
+        if not awaited or self._untried(eligible.main, tried):
+            return False
+        return not all(awaited) or not self._untried(eligible.backups, tried)
+
+    def _usable(self, eligible: _Candidates, now: float, tried: Collection[Target]) -> Sequence[int]:
         """Return the backends that are up; else the backups; else the backends that refused."""
-        main = self._untried(share.main, tried)
+        main = self._untried(eligible.main, tried)
         if usable := [index for index in main if self._is_usable(self._targets[index], now)]:
             return usable
-        backups = self._untried(share.backups, tried)
+        backups = self._untried(eligible.backups, tried)
         if usable := [index for index in backups if self._is_usable(self._targets[index], now)]:
             return usable[:1] if self._has_one_backup else usable
-        return [index for index in (main if share.main else backups) if not self._targets[index].is_silent]
+        return [index for index in (main if eligible.main else backups) if not self._targets[index].is_silent]
 
     def _untried(self, indexes: Sequence[int], tried: Collection[Target]) -> Sequence[int]:
         return [index for index in indexes if self._targets[index] not in tried] if tried else indexes
 
-    def _next(self, candidates: Sequence[int], client: str, is_least_first: bool) -> int | None:
+    def _pick(self, candidates: Sequence[int], client: str, is_least_first: bool) -> int | None:
         if client:
-            return self._own.choose(candidates, client)
+            return self._rendezvous.choose(candidates, client)
         if is_least_first and candidates:
-            weights = self._turns.weights
+            weights = self._round_robin.weights
             loads = [(self._targets[index].connections + 1) / weights[index] for index in candidates]
-            least = min(loads)
-            candidates = [index for index, load in zip(candidates, loads, strict=True) if load == least]
-        return self._turns.choose(candidates)
+            min_load = min(loads)
+            candidates = [index for index, load in zip(candidates, loads, strict=True) if load == min_load]
+        return self._round_robin.choose(candidates)
 
     @staticmethod
     def _is_usable(target: Target, now: float) -> bool:
         return not target.reason or (now >= target.down_until and not target.is_asked)
 
-    def _grow_from_now(self, index: int) -> None:
+    def _begin_slow_start(self, index: int) -> None:
         if self._slow_seconds:
-            self._growing[index], self._grow_at = None, 0.0
+            self._slow_starts[index] = None
+            self._next_ramp_at = 0.0
 
-    def _grow(self, now: float) -> None:
-        """Give the backends that came up lately the share that is due by now."""
-        self._grow_at = now + self._slow_seconds / STEPS
-        for index, since in tuple(self._growing.items()):
+    def _ramp_up_weights(self, now: float) -> None:
+        """Raise the weights of the backends in slow start to the values that are due now."""
+        self._next_ramp_at = now + self._slow_seconds / STEPS
+        for index, since in tuple(self._slow_starts.items()):
             if since is None:
-                since = self._growing[index] = now
+                since = self._slow_starts[index] = now
             part = max(FIRST_SHARE, (now - since) / self._slow_seconds)
             if part >= 1:
                 part = 1
-                del self._growing[index]
-            self._turns.weights[index] = self._targets[index].weight * part
+                del self._slow_starts[index]
+            self._round_robin.weights[index] = self._targets[index].weight * part
 
     def answered(self, target: Target) -> None:
         """Note that `target` accepted a connection."""
         target.accepted += 1
         if target.reason:
-            target.reason, target.is_silent = "", False
+            target.reason = ""
+            target.is_silent = False
             if self._slow_seconds and target in self._targets:
-                self._grow_from_now(self._targets.index(target))
-            self._count(target, -1)
+                self._begin_slow_start(self._targets.index(target))
+            self._count_down(target, -1)
         target.is_asked = False
 
     def failed(self, target: Target, reason: str, now: float, *, is_silent: bool = False) -> None:
-        """Note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
+        """Record that a connection to `target` failed. `is_silent` means that it timed out instead of being refused."""
         if not target.reason:
-            self._count(target, +1)
+            self._count_down(target, +1)
         elif target.reason != reason:
             self.changes += 1
-        target.reason, target.is_silent, target.is_asked = reason, is_silent, False
+        target.reason = reason
+        target.is_silent = is_silent
+        target.is_asked = False
         target.down_until = now + RETRY_SECONDS
 
     def spared(self, target: Target) -> None:
         """Note that a connection to `target` was given up before its outcome was known."""
         target.is_asked = False
 
-    def _count(self, target: Target, step: int) -> None:
+    def _count_down(self, target: Target, step: int) -> None:
         if target in self._targets:  # a removed backend does not count
             self._down += step
             self.changes += 1
@@ -326,5 +363,5 @@ class Backends:
 
     def traffic(self) -> dict[str, tuple[int, int, int]]:
         """Return the clients, accepted connections and bytes of each backend that was used, by key."""
-        used = (target for target in (*self._targets, *self._resting) if target.accepted)
+        used = (target for target in (*self._targets, *self._inactive) if target.accepted)
         return {it.key: (it.connections, it.accepted, it.transferred_bytes) for it in used}

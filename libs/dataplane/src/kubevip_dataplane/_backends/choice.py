@@ -1,12 +1,12 @@
-"""Chooses among candidates: by smooth weighted round robin, or always the same one for a client.
+"""The two balancing algorithms: smooth weighted round robin, and rendezvous hashing for sticky sessions.
 
-Round robin: in each turn every candidate gains its weight; the one with most credit is chosen and pays the sum of all
-that took part. Over a whole cycle each is chosen as often as its weight says, and the turns of a heavy one are spread,
-not bunched.
+Round robin: at each choice, every candidate's credit grows by its weight. The candidate with the highest credit is
+chosen, and its credit is reduced by the sum of all weights. So each candidate is chosen in proportion to its weight,
+and the choices of a heavy candidate are spread over the cycle.
 
-Rendezvous (Thaler and Ravishankar, 1998): client and candidate together make a number, and the candidate with the
-highest wins. Nothing has to be remembered, so all workers and all nodes choose alike; when a candidate comes or goes,
-only the clients that it wins or had move.
+Rendezvous hashing (Thaler and Ravishankar, 1998): each pair of client and candidate is hashed to a score, and the
+highest score wins. It needs no state, so all workers and nodes make the same choice. When a candidate is added or
+removed, only the clients of that candidate move.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class RoundRobin:
-    """Takes turns among `len(weights)` candidates, known by their index."""
+    """Smooth weighted round robin among `len(weights)` candidates, which are identified by their index."""
 
     def __init__(self, weights: Sequence[int]) -> None:
         if any(weight < 1 for weight in weights):
@@ -31,14 +31,18 @@ class RoundRobin:
 
     def choose(self, candidates: Iterable[int]) -> int | None:
         """Return the next of `candidates`; None when there are none. The lowest index wins a tie."""
-        credits, weights = self._credits, self.weights
-        best, most, total = None, 0.0, 0.0
+        credits = self._credits
+        weights = self.weights
+        best = None
+        highest = 0.0
+        total = 0.0
         for index in candidates:
             weight = weights[index]
             total += weight
             credits[index] = credit = credits[index] + weight
-            if best is None or credit > most:
-                best, most = index, credit
+            if best is None or credit > highest:
+                best = index
+                highest = credit
         if best is not None:
             credits[best] -= total
         return best
@@ -53,19 +57,24 @@ class Rendezvous:
 
     @staticmethod
     def score(key: str, weight: int, client: str) -> float:
-        """Return the number of one candidate for a client; `choose` returns the first candidate with the highest."""
+        """Return the score of one candidate for a client.
+
+        `choose` returns the first candidate with the highest score.
+        """
         return _score(blake2b(f"{client} {key}".encode(), digest_size=8).digest(), weight)
 
     def choose(self, candidates: Iterable[int], client: str) -> int | None:
         """Return the candidate that belongs to `client`; None when there are none."""
         start = blake2b(client.encode() + b" ", digest_size=8)
-        best, most = None, -math.inf
+        best = None
+        highest = -math.inf
         for index in candidates:
             digest = start.copy()
             digest.update(self._keys[index])
             score = _score(digest.digest(), self._weights[index])
-            if score > most:
-                best, most = index, score
+            if score > highest:
+                best = index
+                highest = score
         return best
 
 

@@ -1,4 +1,4 @@
-"""Finds what differs between two states of a listener's backends, so that only the differences cost work.
+"""Finds the differences between two states of a listener's backends, so that only changed backends cost work.
 
 Comparing a thousand entries that are the same objects takes some 50 µs. Building or encoding them takes 100 times more.
 """
@@ -25,7 +25,7 @@ def find_changed(before: Mapping[str, object], after: Mapping[str, object]) -> s
 
 
 def encode_update(before: dict[str, Message], after: dict[str, Message]) -> Message | None:
-    """Return the backends' fields of the message `update`; None if nothing differs. The backends are by their keys."""
+    """Return the backend fields of an `update` message, or None if nothing differs. Both arguments are by key."""
     keys = find_changed(before, after)
     update: Message = {"changed": [after[key] for key in sorted(keys) if key in after]}
     if [*before] == [*after]:

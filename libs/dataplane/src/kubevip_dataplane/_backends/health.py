@@ -31,7 +31,7 @@ class Traffic:
 _NOT_COUNTED: Mapping[str, Traffic] = {}
 _NO_REQUESTS = RequestCounts()
 
-#: Of the backends that go down or come up in one report, so many get a line of their own in the log.
+#: If more backends than this go down or come up in one report, the rest are only counted in the log.
 MAX_LOGGED = 10
 
 
@@ -63,15 +63,17 @@ def add_encoded_requests(counts: Iterable[Sequence[Any]]) -> RequestCounts:  # A
 
 
 class HealthTeller:
-    """Reports the health of the listener `name`, and remembers since when each backend has been down.
+    """Builds the health report of the listener `name`, and passes it to `report` when it has changed.
 
-    It keeps the row of each backend, and builds a new row only when the facts about that backend have changed.
+    It caches the status row of each backend, and rebuilds a row only when that backend's state has changed.
 
-    :param needs_backends: False for a listener that answers by itself, so that having no backend is no problem.
+    :param needs_backends: False if the listener can respond by itself, so that having no backends is no problem.
     """
 
     def __init__(self, name: str, report: Callable[[ListenerHealth], None], *, needs_backends: bool = True) -> None:
-        self.name, self._report, self.needs_backends = name, report, needs_backends
+        self.name = name
+        self._report = report
+        self.needs_backends = needs_backends
         self._reported: ListenerHealth | None = None
         self._listed: Sequence[Backend] = ()
         self._backends: dict[str, Backend] = {}  # all these mappings are by `str(backend)`
@@ -107,17 +109,19 @@ class HealthTeller:
         Backends of weight 0 are not checked, so they are never down; they show how many connections they still have.
 
         :param down: why backends are down, by `str(backend)`.
-        :param traffic: each backend's share of the connections, likewise, if that is counted.
-        :param default_traffic: the share of a backend that `traffic` lacks; the same in each call.
-        :param requests: the requests that each backend answered, likewise; requests under other keys count for the
-            listener alone. None: requests are not counted.
-        :param problem: why the listener cannot serve, if that is known better than from `backends`.
+        :param traffic: the connections and bytes of each backend, by the same keys, if they are counted.
+        :param default_traffic: the value for a backend that is missing in `traffic`; must be the same in each call.
+        :param requests: the request counts of each backend, by the same keys. Counts under other keys are added only to
+            the listener's total. None means that requests are not counted.
+        :param problem: why the listener cannot serve, if the caller knows a better reason than the backends' states.
         :param warning: a fault that no client notices yet.
         :param routes: the backends of each route, by its name; `route_requests` has its requests, if they are counted.
         """
         changed = self._set_backends(backends) | self._set_down(down) | self._set_counts(traffic, requests)
         self._update_rows(changed, default_traffic)
-        used, down, known = self._used, self._down, tuple(self._rows.values())
+        used = self._used
+        down = self._down
+        known = tuple(self._rows.values())
         up = used - down.keys() if routes else used
         if used and len(down) == len(used):
             problem = problem or f"none of its {len(used)} backends answers"
@@ -154,12 +158,14 @@ class HealthTeller:
         self._report(health)
         return health
 
-    # Each of these three returns the keys of the backends whose rows are out of date.
+    # Each of the next three methods returns the keys of the backends whose rows are out of date.
 
     def _set_backends(self, backends: Sequence[Backend]) -> set[str]:
-        if (listed := tuple(backends)) == self._listed:
+        listed = tuple(backends)
+        if listed == self._listed:
             return set()
-        before, self._listed = self._backends, listed
+        before = self._backends
+        self._listed = listed
         self._backends = {str(backend): backend for backend in listed}
         self._used = {key for key, backend in self._backends.items() if backend.weight}
         rows = self._rows
@@ -167,7 +173,8 @@ class HealthTeller:
         return find_changed(before, self._backends)
 
     def _set_down(self, down: Mapping[str, str]) -> set[str]:
-        before, self._down = self._down, dict(down)
+        before = self._down
+        self._down = dict(down)
         for key in down.keys() - self._used:
             del self._down[key]
         return find_changed(before, self._down)
@@ -184,10 +191,12 @@ class HealthTeller:
 
     def _update_rows(self, changed: set[str], default_traffic: Traffic | None) -> None:
         now = time()
-        fallen: list[BackendHealth] = []
-        risen: list[BackendHealth] = []
+        went_down: list[BackendHealth] = []
+        came_up: list[BackendHealth] = []
         for key in sorted(self._rows.keys() & changed):
-            before, counted, is_up = self._rows[key], self._traffic.get(key, default_traffic), key not in self._down
+            before = self._rows[key]
+            counted = self._traffic.get(key, default_traffic)
+            is_up = key not in self._down
             row = self._rows[key] = BackendHealth(
                 backend=self._backends[key],
                 is_up=is_up,
@@ -199,15 +208,18 @@ class HealthTeller:
                 requests=None if self._requests is None else self._requests.get(key, _NO_REQUESTS),
             )
             if is_up != before.is_up and row.backend.weight:
-                (risen if is_up else fallen).append(row)
-        self._log(fallen, risen)
+                if is_up:
+                    came_up.append(row)
+                else:
+                    went_down.append(row)
+        self._log(went_down, came_up)
 
-    def _log(self, fallen: Sequence[BackendHealth], risen: Sequence[BackendHealth]) -> None:
-        for one in fallen[:MAX_LOGGED]:
+    def _log(self, went_down: Sequence[BackendHealth], came_up: Sequence[BackendHealth]) -> None:
+        for one in went_down[:MAX_LOGGED]:
             logger.warning("backend down listener=%r backend=%s reason=%r", self.name, one.backend, one.reason)
-        if len(fallen) > MAX_LOGGED:
-            logger.warning("listener %s: %d more backends are down", self.name, len(fallen) - MAX_LOGGED)
-        for one in risen[:MAX_LOGGED]:
+        if len(went_down) > MAX_LOGGED:
+            logger.warning("listener %s: %d more backends are down", self.name, len(went_down) - MAX_LOGGED)
+        for one in came_up[:MAX_LOGGED]:
             logger.info("backend up listener=%r backend=%s", self.name, one.backend)
-        if len(risen) > MAX_LOGGED:
-            logger.info("listener %s: %d more backends are up", self.name, len(risen) - MAX_LOGGED)
+        if len(came_up) > MAX_LOGGED:
+            logger.info("listener %s: %d more backends are up", self.name, len(came_up) - MAX_LOGGED)

@@ -42,12 +42,12 @@ class Target:
         self.key = key
         self.address = (host, port)
         self.name = name or host
-        """The name that the backend's certificate has to bear: the host as it was configured."""
+        """The name that the backend's certificate has to contain: the host as it was configured."""
         self.is_encrypted = is_encrypted
         self.aliases: Sequence[str] = ()
         """The configured backends, as "NAME:PORT", whose address this is."""
         self.path = b""
-        """The path of its URL without the last slash: it goes before the path of each request."""
+        """The path of the backend's URL without a trailing slash. It is prepended to the path of each request."""
         self.connections = 0
         """The clients that the backend serves now, in this process."""
         self.accepted = self.transferred_bytes = 0
@@ -55,24 +55,24 @@ class Target:
         self.is_backup = False
         """Whether the backend is used only while no other one is up."""
         self.illness = ""
-        """Why the backend failed its health check; empty: it did not, or there is none. An ill backend gets no
-        clients."""
+        """Why the backend failed its active health check; empty if it passed or has no check. An unhealthy backend gets
+        no clients."""
         self.closes_when_down = False
         """Whether its connections are reset when it fails its health check."""
         self.is_drained = False
-        """Whether it has the weight 0, and still serves the clients that prefer it."""
+        """Whether the backend has weight 0, but still serves the clients that are bound to it by a sticky session."""
         self.is_unchecked = False
         """Whether its first check or lookup is under way."""
         self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.weight = weight
         self.reason = ""
-        """Why the backend is down; empty: it is up."""
+        """Why the last connection to the backend failed (passive health); empty if the backend is up."""
         self.unanswered = 0
         """The requests in a row that the backend accepted and left without a response."""
         self.down_until = 0.0
         self.is_silent = False
         self.is_asked = False
-        """Whether a connection is finding out if the backend is back."""
+        """Whether a trial connection is testing if the backend has recovered."""
 
     @classmethod
     def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
@@ -85,10 +85,13 @@ class Target:
             name=str(wire["name"]),
             is_encrypted=bool(wire["isEncrypted"]),
         )
-        target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
+        target.illness = str(wire["illness"])
+        target.is_backup = bool(wire["isBackup"])
         target.path = str(wire.get("path", "")).encode()
-        target.aliases, target.is_unchecked = wire.get("aliases", ()), bool(wire.get("isUnchecked"))
-        target.closes_when_down, target.is_drained = bool(wire.get("closesWhenDown")), bool(wire.get("isDrained"))
+        target.aliases = wire.get("aliases", ())
+        target.is_unchecked = bool(wire.get("isUnchecked"))
+        target.closes_when_down = bool(wire.get("closesWhenDown"))
+        target.is_drained = bool(wire.get("isDrained"))
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:

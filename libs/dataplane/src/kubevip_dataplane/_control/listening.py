@@ -18,12 +18,14 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Listener
 
-#: Clients that may wait to be accepted, while a worker is busy or replaced; the kernel cuts it to somaxconn.
+#: The listen backlog: clients queue here while a worker is busy or restarting. The kernel caps it at somaxconn.
 BACKLOG = 4096
 
 # linux/in.h, linux/in6.h; the socket module does not name them.
-_IP_FREEBIND, _IP_TRANSPARENT = 15, 19
-_IPV6_FREEBIND, _IPV6_TRANSPARENT = 78, 75
+_IP_FREEBIND = 15
+_IP_TRANSPARENT = 19
+_IPV6_FREEBIND = 78
+_IPV6_TRANSPARENT = 75
 
 #: These errors mean that this machine has no IPv6.
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPORT)
@@ -39,15 +41,16 @@ def show_place(address: IPAddress | None, port: int) -> str:
 async def open_sockets(listener: Listener, count: int) -> tuple[socket.socket, ...]:
     """Open `count` sockets for `listener` that share its clients (SO_REUSEPORT, if more than one).
 
-    They are bound, do not listen yet, and need not have their address on the machine. A listener on every address
-    serves IPv4 and IPv6; where there is no IPv6, IPv4.
+    The sockets are bound but not listening, and their address need not be on this machine yet. A listener on all
+    addresses serves IPv4 and IPv6, or only IPv4 if the machine has no IPv6.
 
     :raises ProxyError: naming the address and the remedy.
     """
     sockets: list[socket.socket] = []
     try:
         if count > 1:
-            # SO_REUSEPORT would let this user's sockets of another program share the port: ask without it first.
+            # With SO_REUSEPORT, another program of the same user could share the port unnoticed. So test without it
+            # first.
             with _open(listener, is_shared=False) as alone:
                 alone.listen()
         while len(sockets) < count:
@@ -60,7 +63,7 @@ async def open_sockets(listener: Listener, count: int) -> tuple[socket.socket, .
 
 
 async def reserve_port(listener: Listener, count: int = 1) -> tuple[socket.socket, ...]:
-    """Open `count` sockets for `listener` that do not listen, but could: no other process has the port.
+    """Bind `count` sockets for `listener` without listening, and verify that no other process has the port.
 
     :raises ProxyError: naming the address and the remedy.
     """
@@ -103,8 +106,8 @@ def listen_now(listener: Listener, sockets: Sequence[socket.socket]) -> None:
 def stop_listening(sockets: Sequence[socket.socket]) -> None:
     """Stop listening at once, regardless of the workers: the port is free. The sockets can listen again.
 
-    A socket that does not listen is left alone: the kernel would refuse, and remember all the same that it is shut, so
-    that a client that connects to it later is cut off.
+    A socket that is not listening is skipped. The kernel would fail its shutdown but still mark it as shut down, and
+    would later cut off a client that connects to it.
     """
     for opened in sockets:
         with contextlib.suppress(OSError):
@@ -123,8 +126,8 @@ def _open(listener: Listener, *, is_shared: bool) -> socket.socket:
     address = listener.address
     if address is not None:
         family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
-        host, _, device = str(address).partition("%")
-        return _open_at(listener, family, host, device=device, is_shared=is_shared)
+        host, _, interface = str(address).partition("%")
+        return _open_at(listener, family, host, interface=interface, is_shared=is_shared)
     try:
         return _open_at(listener, socket.AF_INET6, "::", is_shared=is_shared)
     except OSError as error:
@@ -134,7 +137,7 @@ def _open(listener: Listener, *, is_shared: bool) -> socket.socket:
 
 
 def _open_at(
-    listener: Listener, family: socket.AddressFamily, host: str, *, device: str = "", is_shared: bool
+    listener: Listener, family: socket.AddressFamily, host: str, *, interface: str = "", is_shared: bool
 ) -> socket.socket:
     opened = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
@@ -147,26 +150,26 @@ def _open_at(
         else:
             opened.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
         if listener.address is not None and not listener.address.is_unspecified:
-            _outlive_address(opened, family)
-        opened.bind((host, listener.port, 0, _number_of(device)) if device else (host, listener.port))
+            _allow_resets_after_address_removal(opened, family)
+        opened.bind((host, listener.port, 0, _interface_index(interface)) if interface else (host, listener.port))
     except BaseException:
         opened.close()
         raise
     return opened
 
 
-def _number_of(device: str) -> int:
+def _interface_index(interface: str) -> int:
     try:
-        return socket.if_nametoindex(device)
+        return socket.if_nametoindex(interface)
     except OSError:  # the error has no errno
         raise OSError(errno.ENODEV, os.strerror(errno.ENODEV)) from None
 
 
-def _outlive_address(opened: socket.socket, family: socket.AddressFamily) -> None:
-    """Let connections be reset also when their address has left this machine (ip(7), IP_TRANSPARENT).
+def _allow_resets_after_address_removal(opened: socket.socket, family: socket.AddressFamily) -> None:
+    """Allow the kernel to reset connections after their address has left this machine (ip(7), IP_TRANSPARENT).
 
-    Otherwise the kernel refuses to send from it, and clients would wait. Connections take this over from the listening
-    socket. Without CAP_NET_ADMIN or CAP_NET_RAW it is refused, and the new holder resets the clients.
+    Otherwise the kernel refuses to send from that address, and clients would hang. Accepted sockets inherit the option.
+    Setting it needs CAP_NET_ADMIN or CAP_NET_RAW; without these, the new holder resets the clients.
     """
     option = (
         (socket.IPPROTO_IPV6, _IPV6_TRANSPARENT) if family == socket.AF_INET6 else (socket.IPPROTO_IP, _IP_TRANSPARENT)
@@ -176,8 +179,8 @@ def _outlive_address(opened: socket.socket, family: socket.AddressFamily) -> Non
 
 
 async def _explain(listener: Listener, error: OSError) -> str:
-    place = show_place(listener.address, listener.port)
-    start = f"load balancer {listener.name!r} cannot listen on {place}/tcp: "
+    endpoint = show_place(listener.address, listener.port)
+    start = f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
     if error.errno == errno.EADDRINUSE:
         holder = await to_thread.run_sync(find_holder, listener.address, listener.port, limiter=CapacityLimiter(1))
         return start + f"{holder or 'another process has the port'}; stop that or choose another port"

@@ -1,8 +1,8 @@
-"""Backends that are given by host name: each address of the name becomes a backend of its own.
+"""Resolves backends that are given by host name. Each address of a name becomes a separate backend.
 
-getaddrinfo cannot be interrupted, and a resolver that is dead keeps it for a minute. The interpreter waits for the
-worker threads of asyncio and anyio when it exits, so a lookup in one of them would delay the end of the process past
-the time that it is given. It does not wait for a daemon thread.
+Lookups run in daemon threads. getaddrinfo cannot be interrupted, and blocks for a minute if the DNS server is down. At
+exit the interpreter waits for the worker threads of asyncio and anyio, so a lookup in those threads would delay the
+shutdown past its deadline. The interpreter does not wait for daemon threads.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, wait_readable
 from attrs import evolve
 
-from kubevip_dataplane._control.saved_answers import SavedAnswers
+from kubevip_dataplane._control.saved_addresses import SavedAddresses
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -32,10 +32,10 @@ logger = logging.getLogger("kubevip.dataplane")
 REFRESH_SECONDS = 10.0
 RETRY_SECONDS = 2.0
 
-#: How long the last answer stays in use after the resolver has begun to say that the name does not exist.
+#: How long the last addresses stay in use after DNS has started to report that the name does not exist.
 GONE_SECONDS = 30.0
 
-#: How long the first lookup of a name may take, before the answer that an earlier process saved is used.
+#: If the first lookup of a name takes longer than this, the addresses that an earlier process saved are used.
 PATIENCE_SECONDS = 0.5
 
 #: The reason of a backend whose first lookup is under way.
@@ -45,9 +45,9 @@ BEING_LOOKED_UP = "its address is being looked up"
 _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 #: Lookups at a time. Each takes a thread until the resolver answers or gives up.
-MOST_LOOKUPS = 32
+MAX_LOOKUPS = 32
 
-#: The answers of so long a time are reported together: a listener with 1,000 names must not change 1,000 times.
+#: Results within this time are reported together, so that a listener with 1,000 names is not updated 1,000 times.
 BATCH_SECONDS = 0.1
 
 
@@ -72,30 +72,33 @@ class Resolved(NamedTuple):
     unknown: Mapping[str, str]
     """Why the addresses of these names are unknown."""
     aliases: Mapping[str, Sequence[str]]
-    """The configured backends, as "NAME:PORT", that led to an address; routes name them so."""
+    """The configured backends, as "NAME:PORT", that resolved to each address. Routes refer to backends this way."""
+    pending: frozenset[str] = frozenset()
+    """The keys in `unknown` whose first lookup is still in progress."""
 
 
 class Names:
-    """The addresses of names, kept fresh while a listener follows them.
+    """Caches the addresses of host names, and refreshes them while any listener follows them.
 
-    While the resolver is away, the last answer stays. A name that no longer exists loses it after `GONE_SECONDS`.
+    While the DNS server is unreachable, the last addresses stay in use. If a name no longer exists, its addresses are
+    dropped after `GONE_SECONDS`.
 
     :param state_dir: keeps the answers for the next process; None: they end with this one.
     """
 
     def __init__(self, state_dir: Path | None = None) -> None:
-        self._saved = SavedAnswers(None if state_dir is None else state_dir / "names")
+        self._saved = SavedAddresses(None if state_dir is None else state_dir / "names")
         self._gone_since: dict[str, float] = {}
         self._followers: dict[object, tuple[frozenset[str], Callable[[], None]]] = {}
         self._addresses: dict[str, Sequence[str]] = {}
         self._problems: dict[str, str] = {}
         self._due: dict[str, float] = {}
-        self._asked: set[str] = set()
+        self._in_progress: set[str] = set()
         self._changed: set[str] = set()
         self._wake = Event()
 
     def follow(self, owner: object, backends: Iterable[Backend], changed: Callable[[], None]) -> None:
-        """Look up the names of `backends` instead of `owner`'s previous names, and call `changed` for new results."""
+        """Replace the names that `owner` follows by those of `backends`, and call `changed` when a result changes."""
         if names := frozenset(backend.address for backend in backends if not is_literal(backend.address)):
             self._followers[owner] = names, changed
             self._wake.set()
@@ -103,42 +106,46 @@ class Names:
             self.forget(owner)
 
     def forget(self, owner: object) -> None:
-        """Look up nothing more for `owner`."""
+        """Stop resolving names for `owner`."""
         self._followers.pop(owner, None)
 
     def resolve(self, backends: Sequence[Backend]) -> Resolved:
         """Return `backends` with the known addresses of their names.
 
-        Where several backends have one address, the one of the highest weight counts.
+        If several backends resolve to the same address, the backend with the highest weight is used.
         """
         if all(is_literal(backend.address) for backend in backends):
             return Resolved(tuple(backends), {}, {})
         found: dict[str, Backend] = {}
         unknown: dict[str, str] = {}
+        pending: set[str] = set()
         aliases: dict[str, list[str]] = {}
-        for written in backends:
+        for configured in backends:
             each = [
-                evolve(written, address=it, host=written.address) for it in self._addresses.get(written.address, ())
+                evolve(configured, address=it, host=configured.address)
+                for it in self._addresses.get(configured.address, ())
             ]
             for backend in each:
-                aliases.setdefault(str(backend), []).append(str(written))
-            if not each and not is_literal(written.address):
-                unknown[str(written)] = self._problems.get(written.address, BEING_LOOKED_UP)
-            for backend in each or (written,):
+                aliases.setdefault(str(backend), []).append(str(configured))
+            if not each and not is_literal(configured.address):
+                unknown[str(configured)] = self._problems.get(configured.address, BEING_LOOKED_UP)
+                if configured.address not in self._problems:
+                    pending.add(str(configured))
+            for backend in each or (configured,):
                 if (key := str(backend)) not in found or backend.weight > found[key].weight:
                     found[key] = backend
-        return Resolved(tuple(found.values()), unknown, aliases)
+        return Resolved(tuple(found.values()), unknown, aliases, frozenset(pending))
 
     def find_problem(self, backends: Iterable[Backend]) -> str:
-        """Name the first of `backends` whose name no longer exists; "" if there is none."""
+        """Return a message about the first of `backends` whose name no longer exists; "" if there is none."""
         name = next((it.address for it in backends if it.address in self._gone_since), "") if self._gone_since else ""
         if name in self._addresses:
             return f"the name {name} no longer exists: its last addresses are dropped after {GONE_SECONDS:g} s"
-        return name and f"the name {name} does not exist: mend or remove that backend"
+        return name and f"the name {name} does not exist: fix or remove that backend"
 
     async def run(self) -> None:
         """Look names up until cancelled."""
-        limiter = CapacityLimiter(MOST_LOOKUPS)
+        limiter = CapacityLimiter(MAX_LOOKUPS)
         async with create_task_group() as tg:
             tg.start_soon(self._saved.remove_old)
             while True:
@@ -149,18 +156,19 @@ class Names:
                     for name in known.keys() - wanted:
                         del known[name]
                 now = current_time()
-                for name in wanted - self._asked:
+                for name in wanted - self._in_progress:
                     if self._due.get(name, now) <= now:
-                        self._asked.add(name)
-                        tg.start_soon(self._ask, name, limiter)
-                if has_reported or len(wanted) > MOST_LOOKUPS:
+                        self._in_progress.add(name)
+                        tg.start_soon(self._resolve, name, limiter)
+                if has_reported or len(wanted) > MAX_LOOKUPS:
                     await sleep(BATCH_SECONDS)
-                due = (self._due[name] - current_time() for name in wanted - self._asked)
+                due = (self._due[name] - current_time() for name in wanted - self._in_progress)
                 with move_on_after(min(due, default=None)):
                     await self._wake.wait()
 
     def _report_changes(self) -> bool:
-        changed, self._changed = self._changed, set()
+        changed = self._changed
+        self._changed = set()
         if changed:
             for names, callback in tuple(self._followers.values()):
                 if not names.isdisjoint(changed):
@@ -170,7 +178,7 @@ class Names:
     def _state_of(self, name: str) -> object:
         return self._addresses.get(name) or self._problems.get(name), name in self._gone_since
 
-    async def _ask(self, name: str, limiter: CapacityLimiter) -> None:
+    async def _resolve(self, name: str, limiter: CapacityLimiter) -> None:
         is_first = name not in self._due
         answer: Sequence[str] | OSError = ()
         async with create_task_group() as tg:
@@ -182,7 +190,7 @@ class Names:
             await self._use_saved(name, 0.0)
         before = self._state_of(name)
         self._record(name, answer)
-        self._asked.discard(name)
+        self._in_progress.discard(name)
         if before != self._state_of(name):
             self._changed.add(name)
         self._wake.set()
@@ -194,7 +202,8 @@ class Names:
     def _record(self, name: str, answer: Sequence[str] | OSError) -> None:
         now = current_time()
         if not isinstance(answer, OSError):
-            self._addresses[name], self._due[name] = answer, now + REFRESH_SECONDS
+            self._addresses[name] = answer
+            self._due[name] = now + REFRESH_SECONDS
             self._gone_since.pop(name, None)
             return
         self._problems[name] = f"its name is not known: {answer.strerror or answer}"
@@ -203,7 +212,7 @@ class Names:
             self._addresses.pop(name, None)
 
     async def _use_saved(self, name: str, after_seconds: float) -> None:
-        """Use the answer that an earlier process got, because the resolver gives none."""
+        """Use the addresses that an earlier process saved, because DNS does not answer."""
         await sleep(after_seconds)
         if (addresses := await self._saved.load(name)) and name not in self._addresses:
             logger.info("the resolver is away: using the saved addresses name=%s", name)
@@ -221,7 +230,7 @@ async def _look_up(name: str, limiter: CapacityLimiter) -> Sequence[str] | OSErr
 
 
 class Lookup:
-    """The addresses of one name, sorted: resolvers rotate them, which must not count as a change."""
+    """One lookup of a name. The addresses are sorted, because DNS servers rotate them and that is not a change."""
 
     def __init__(self, name: str) -> None:
         """Start the lookup in a thread.
@@ -233,11 +242,11 @@ class Lookup:
         self._error: Exception | None = None
         self._done, self._theirs = socket.socketpair()  # the thread closes its end when it is done
         try:
-            Thread(target=self._ask, name=f"resolve {name}", daemon=True).start()
+            Thread(target=self._resolve, name=f"resolve {name}", daemon=True).start()
         except RuntimeError as error:
             self._done.close()
             self._theirs.close()
-            raise OSError(errno.EAGAIN, "no thread to ask in; raise the limit of tasks") from error
+            raise OSError(errno.EAGAIN, "cannot start a thread for the lookup; raise the task limit") from error
 
     async def answer(self) -> list[str]:
         """Return the addresses. Call it once; after a cancellation the thread ends by itself.
@@ -252,7 +261,7 @@ class Lookup:
             raise self._error
         return self._answer
 
-    def _ask(self) -> None:
+    def _resolve(self) -> None:
         with self._theirs:
             try:
                 found = socket.getaddrinfo(self._name, None, type=socket.SOCK_STREAM)
@@ -264,7 +273,7 @@ class Lookup:
 
 
 def _has_route(address: str) -> bool:
-    """Return whether this machine has a route to `address`; one without would stay down for ever. Sends nothing."""
+    """Return whether this machine has a route to `address`. Without one, the backend would always be down."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect((address, _DISCARD_PORT))

@@ -27,8 +27,8 @@ class ListeningSocket:
     port: int
     inode: int
 
-    def stands_in_the_way_of(self, address: IPAddress | None, port: int) -> bool:
-        """Return whether this socket keeps others from listening on `address` (None: all) and `port`."""
+    def conflicts_with(self, address: IPAddress | None, port: int) -> bool:
+        """Return whether this socket prevents listening on `address` (None means all addresses) and `port`."""
         if self.port != port:
             return False
         if address is None or self.address == address:
@@ -65,12 +65,12 @@ def read_proc_address(text: str) -> tuple[IPAddress, int]:
 def find_holder(address: IPAddress | None, port: int) -> str:
     """Describe the process that occupies `address` (None: all) and `port`; "" when that cannot be found out.
 
-    Reads all of /proc: a matter of milliseconds, so not in the event loop.
+    This scans all of /proc, which takes milliseconds, so call it in a thread.
     """
     for family in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for found in parse_sockets(Path("/proc/thread-self/net", family).read_text()):
-                if found.stands_in_the_way_of(address, port):
+                if found.conflicts_with(address, port):
                     process = _process_with(found.inode)
                     return f"{process} listens on {found}" if process else f"another process listens on {found}"
     return ""

@@ -36,7 +36,9 @@ class WorkerProxy(Generic[OptionsT]):
         *,
         takes_edits: bool = False,
     ) -> None:
-        self._pool, self._options, self._wire_options = pool, options, wire_options
+        self._pool = pool
+        self._options = options
+        self._wire_options = wire_options
         self._encode = self._options_of if takes_edits else None
 
     def serve(
@@ -53,7 +55,7 @@ class WorkerProxy(Generic[OptionsT]):
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Leave the workers at work without this process; see `kubevip.abc.SupportsHandover`."""
+        """Keep the workers serving during an upgrade; see `kubevip.abc.SupportsHandover`."""
         yield self._pool.hand_over
 
     def status(self) -> Mapping[str, object]:

@@ -1,4 +1,4 @@
-"""Notices when another program begins to listen on the port of a listener that stands by."""
+"""Detects when another program takes the port of a standby listener."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ TRY_SECONDS = 3.0
 
 
 class ReservedPorts:
-    """The bound sockets of all standby listeners. A bound socket does not keep others from listening on its port."""
+    """Periodically tests the ports of standby listeners, because a bound socket does not reserve its port."""
 
     def __init__(self) -> None:
         self._reserved: dict[CancelScope, tuple[socket.socket, Callable[[], bool]]] = {}
 
     @contextmanager
     def watching(self, reserved: socket.socket, is_idle: Callable[[], bool], what: str) -> Generator[None]:
-        """Try the port while the body runs, whenever `is_idle()`.
+        """Test the port periodically while the body runs, whenever `is_idle()` returns True.
 
         :raises ProxyError: when the port is taken; the body is cancelled then.
         """
@@ -39,20 +39,24 @@ class ReservedPorts:
             finally:
                 del self._reserved[scope]
         if scope.cancelled_caught:
-            raise ProxyError(f"{what}: another process has begun to listen on its port; stop that one")
+            raise ProxyError(f"{what}: another process has begun to listen on its port; stop that process")
 
     async def run(self) -> None:
         """Try all ports, until cancelled."""
         while True:
             await sleep(TRY_SECONDS)
             async for scope in in_turns(tuple(self._reserved), 100):
-                if (found := self._reserved.get(scope)) is not None and found[1]() and _is_taken(found[0]):
+                if scope not in self._reserved:
+                    continue
+                reserved, is_idle = self._reserved[scope]
+                if is_idle() and _is_taken(reserved):
                     scope.cancel()
 
 
 def _is_taken(reserved: socket.socket) -> bool:
-    """Listen for a moment; the address is on another node, so no client comes."""
-    if reserved.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):  # the version before an upgrade serves with it
+    """Test the port by listening briefly. No client connects, because the virtual IP is on another node."""
+    # The previous version still serves with this socket.
+    if reserved.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
         return False
     try:
         reserved.listen()

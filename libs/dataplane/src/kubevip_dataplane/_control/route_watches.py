@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_dataplane._control.watching import BackendWatch, like_traffic
+from kubevip_dataplane._control.watching import BackendWatch, add_traffic_options
 from kubevip_dataplane.options import DEFAULT_ROUTE, wire_check
 
 if TYPE_CHECKING:
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 
 class _Layout(NamedTuple):
-    """What follows from the configuration and the addresses of names, and so outlasts the results of checks."""
+    """Data derived from the configuration and from DNS. It is cached, because health check results do not change it."""
 
-    made_of: Sequence[Mapping[str, Backend]]
+    sources: Sequence[Mapping[str, Backend]]
     by_key: Mapping[str, Backend]
     backends: tuple[Backend, ...]
     used: int
@@ -29,12 +29,13 @@ class _Layout(NamedTuple):
 class RouteWatches:
     """One `BackendWatch` for each route that checks its backends in its own way, and one for all other backends.
 
-    The options' `routes` have `name` and `backends`, and may have `healthCheck`, `backendTls` and `needsBackends`.
-    Routes that share a backend agree about its check, so the first of them watches it.
+    Each entry of the option `routes` has `name` and `backends`, and may have `healthCheck`, `backendTls` and
+    `needsBackends`. Routes that share a backend must have the same check, so only the first of them watches it.
     """
 
     def __init__(self, pool: WorkerPool, changed: Callable[[], None]) -> None:
-        self._pool, self._changed = pool, changed
+        self._pool = pool
+        self._changed = changed
         self._watches: dict[int, BackendWatch] = {}  # by the index of the route; -1: the listener's own
         self._order: dict[str, int] = {}
         self._routes: Sequence[Message] = ()
@@ -42,26 +43,30 @@ class RouteWatches:
 
     def configure(self, listener: Listener, options: Message) -> None:
         """Watch the backends of `listener` from now on; those that keep their check keep their state."""
-        self._routes, self._known_layout = options.get("routes", ()), None
+        self._routes = options.get("routes", ())
+        self._known_layout = None
         self._order = {str(backend): index for index, backend in enumerate(listener.backends)}
         own = None if listener.health_check is None else wire_check(listener.health_check)
-        checks, owners = {-1: like_traffic(own, options)}, dict[str, int]()
+        checks = {-1: add_traffic_options(own, options)}
+        owners = dict[str, int]()
         for index, route in enumerate(self._routes):
-            if (check := like_traffic(route.get("healthCheck") or own, options | route)) != checks[-1]:
+            if (check := add_traffic_options(route.get("healthCheck") or own, options | route)) != checks[-1]:
                 checks[index] = check
                 owners = dict.fromkeys(route["backends"], index) | owners
-        shares: dict[int, list[Backend]] = {}
+        backends_by_watch: dict[int, list[Backend]] = {}
         for backend in listener.backends:
-            shares.setdefault(owners.get(str(backend), -1), []).append(backend)
-        before, self._watches = self._watches, {}
+            backends_by_watch.setdefault(owners.get(str(backend), -1), []).append(backend)
+        before = self._watches
+        self._watches = {}
         watched_by = {str(backend): index for index, watch in before.items() for backend in watch.written}
-        for index, backends in shares.items():
-            # An edit may move a route in the list: the watch that has had one of its backends goes on.
+        for index, backends in backends_by_watch.items():
+            # An edit may reorder the routes, so reuse the watch that had one of these backends before.
             former = next((watched_by[key] for key in map(str, backends) if watched_by.get(key) in before), -1)
             if (watch := before.pop(former, None)) is None:
                 watch = BackendWatch(self._pool, (), None, self._changed)
                 watch.enter()
-            self._watches[index], watch.uses_drained = watch, bool(options.get("usesDrained"))
+            self._watches[index] = watch
+            watch.uses_drained = bool(options.get("usesDrained"))
             watch.set_wired_check(checks[index])
             watch.set_backends(backends)
         for watch in before.values():
@@ -70,7 +75,8 @@ class RouteWatches:
     def leave(self) -> None:
         """End all lookups and checks."""
         while self._watches:
-            self._watches.popitem()[1].leave()
+            _, watch = self._watches.popitem()
+            watch.leave()
 
     def backends(self) -> tuple[Backend, ...]:
         """Return the backends, one for each address, in the order of the configuration."""
@@ -103,13 +109,13 @@ class RouteWatches:
         return any(watch.unchecked() for watch in self._watches.values())
 
     def find_outage(self) -> str:
-        """Describe it if the checks have found every backend down; "" otherwise."""
-        if not all(watch.is_dark() for watch in self._watches.values()):
+        """Return a message if health checks have found every backend down; otherwise return ""."""
+        if not all(watch.is_all_down() for watch in self._watches.values()):
             return ""
         used = self._layout().used
         return f"none of its {used} backends answers" if used else ""
 
-    def find_shortfall(self) -> float:
+    def find_failed_route_share(self) -> float:
         """Return the share of the routes whose backends have all failed their checks."""
         failed = {key for watch in self._watches.values() for key in watch.failed()} if self._routes else set[str]()
         routes = [keys for keys in self.backends_of_routes().values() if keys] if failed else []
@@ -120,20 +126,20 @@ class RouteWatches:
         return next((watch.problem for watch in self._watches.values() if watch.problem), "")
 
     def find_warning(self) -> str:
-        """Return a fault that takes no backend out at once."""
+        """Return a problem that does not take any backend out of service yet; "" if there is none."""
         return next(filter(None, (watch.find_warning() for watch in self._watches.values())), "")
 
     def _layout(self) -> _Layout:
-        made_of = [watch.by_key for watch in self._watches.values()]
+        sources = [watch.by_key for watch in self._watches.values()]
         known = self._known_layout
-        if known is None or [*map(id, made_of)] != [*map(id, known.made_of)]:
-            by_key = {key: it for some in made_of for key, it in some.items()}
-            if len(made_of) > 1:
+        if known is None or [*map(id, sources)] != [*map(id, known.sources)]:
+            by_key = {key: it for some in sources for key, it in some.items()}
+            if len(sources) > 1:
                 by_key = dict(sorted(by_key.items(), key=lambda item: self._position_of(item[1])))
             backends = tuple(by_key.values())
             used = sum(1 for it in backends if it.weight)
             exempt = frozenset(key for key, it in by_key.items() if not it.is_checked)
-            known = self._known_layout = _Layout(made_of, by_key, backends, used, dict(self._find_routes()), exempt)
+            known = self._known_layout = _Layout(sources, by_key, backends, used, dict(self._find_routes()), exempt)
         return known
 
     def _position_of(self, backend: Backend) -> int:

@@ -1,4 +1,4 @@
-"""One listener in the control process: its sockets, the orders to its workers, and their reports."""
+"""Manages one active listener in the control process: its sockets, commands to the workers, and their reports."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: How long a worker may take to carry out an order, before it is killed: that ends its connections as well.
-OBEY_SECONDS = 0.5
+#: How long a worker may take to carry out a command. After that it is killed, which also ends its connections.
+COMMAND_SECONDS = 0.5
 
-#: The workers have so much longer for each connection that they have to reset, which takes some 40 µs.
-OBEY_SECONDS_PER_CONNECTION = 0.0002
+#: Extra time for each connection that a worker has to reset. One reset takes about 40 µs.
+COMMAND_SECONDS_PER_CONNECTION = 0.0002
 
 _UNUSED = Traffic()
 
@@ -65,7 +65,10 @@ class ServedListener:
         is_bound: bool,
     ) -> None:
         self.name = pool.new_name()
-        self._pool, self._setup, self._sockets, self._is_bound = pool, setup, tuple(sockets), is_bound
+        self._pool = pool
+        self._setup = setup
+        self._sockets = tuple(sockets)
+        self._is_bound = is_bound
         self._health = HealthTeller(setup.listener.name, report)
         self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
         self._reports: dict[int, _Report] = {}
@@ -87,7 +90,7 @@ class ServedListener:
     # Calls from the core
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        """Apply the edited `listener`; see `kubevip.abc.SupportsEdits`."""
         return self._setup.edit(listener)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
@@ -95,7 +98,7 @@ class ServedListener:
         self._setup.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
         self._drain_seconds = seconds
         if self._is_leaving:
             self._send_close()
@@ -108,7 +111,7 @@ class ServedListener:
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
-        """Return the message and the socket that open this listener in worker `index`; None: not yet, or no more."""
+        """Return the message and socket that open this listener in worker `index`; None if not ready, or closing."""
         if self._is_leaving or not self._setup.is_ready:
             return None
         self._open_in[index] = self._setup.watch.wire_backends()
@@ -148,7 +151,7 @@ class ServedListener:
         self._report()
 
     def describe(self) -> Message | None:
-        """Return the state that the next version of kubevip needs to go on with this listener."""
+        """Return the state that the next version of kubevip needs to adopt this listener."""
         address = self._listener.address
         return {
             "id": self.name,
@@ -180,13 +183,13 @@ class ServedListener:
             self._open_in[index] = backends
             if (update := encode_update(before, backends)) is not None:
                 self._send(index, {"do": "update", **update})
-        if not self._setup.watch.has_unchecked():  # until then the old workers know more
+        if not self._setup.watch.has_unchecked():  # until then, the old workers have better health information
             whole = {"drain": self._listener.drain_seconds, "backends": [*backends.values()]}
             self._pool.predecessors.send_backends(self._listener, whole)
         self._report()
 
-    def _send(self, index: int, order: Message) -> None:
-        self._pool.workers[index].send({**order, "id": self.name, "drain": self._listener.drain_seconds})
+    def _send(self, index: int, command: Message) -> None:
+        self._pool.workers[index].send({**command, "id": self.name, "drain": self._listener.drain_seconds})
 
     # Health
 
@@ -194,7 +197,8 @@ class ServedListener:
         """Report the listener's health to the core, if it has changed."""
         if self._is_leaving:
             return
-        setup, reports = self._setup, self._reports.values()
+        setup = self._setup
+        reports = self._reports.values()
         backends = setup.watch.backends()
         down: dict[str, str] = {}
         for report in reports:
@@ -217,7 +221,7 @@ class ServedListener:
             warning=setup.find_warning(),
             is_broken=bool(self._pool.failure),
             is_unusable=bool(outage),
-            shortfall=setup.watch.find_shortfall(),
+            shortfall=setup.watch.find_failed_route_share(),
             requests=self._requests.add_up([it.requests for it in reports]) if counts_requests else None,
             routes=setup.watch.backends_of_routes(),
             route_requests=self._route_requests.add_up([it.route_requests for it in reports]),
@@ -227,10 +231,11 @@ class ServedListener:
             default_traffic=_UNUSED,
         )
         if health is not None and not any(report.has_ended for report in reports):
-            if self._logged_as != (title := f"{self._listener.name} on {self._place}"):
-                self._pool.troubles.forget(self._logged_as)
+            title = f"{self._listener.name} on {self._endpoint_text}"
+            if self._logged_as != title:
+                self._pool.problem_log.forget(self._logged_as)
                 self._logged_as = title
-            self._pool.troubles.follow(title, health.problem)
+            self._pool.problem_log.follow(title, health.problem)
 
     # Opening and closing
 
@@ -247,15 +252,15 @@ class ServedListener:
             self._log_level,
             "listening listener=%r on=%s backends=%d",
             self._listener.name,
-            self._place,
+            self._endpoint_text,
             len(self._listener.backends),
         )
 
     async def leave(self) -> None:
         """Stop listening, end the connections or let them drain; returns when nothing is relayed any more.
 
-        It also completes when cancelled. Its time is bounded by the drain, which `set_drain` can cut short, and by
-        the time to obey, after which a worker that has not obeyed is killed. `stop_waiting` ends it sooner.
+        The method completes even when cancelled. It waits at most for the drain time, which `set_drain` can shorten,
+        plus the command timeout. A worker that has not finished by then is killed. `stop_waiting` ends the wait early.
         """
         stop_listening(self._sockets)
         self._is_leaving = True
@@ -272,29 +277,29 @@ class ServedListener:
                         self._pool.workers[index].kill()
                     if self._open_in:
                         await self._all_closed.wait()
-                    await self._pool.predecessors.wait_until_closed(self._listener, self._seconds_to_obey)
+                    await self._pool.predecessors.wait_until_closed(self._listener, self._command_timeout_seconds)
         finally:
             self._pool.on_failure.pop(self, None)
-            self._pool.troubles.forget(self._logged_as)
+            self._pool.problem_log.forget(self._logged_as)
             self._pool.forget(self)
-            logger.log(self._log_level, "closed listener=%r on=%s", self._listener.name, self._place)
+            logger.log(self._log_level, "closed listener=%r on=%s", self._listener.name, self._endpoint_text)
 
     @property
     def _seconds_to_drain(self) -> float:
         return self._listener.drain_seconds if self._drain_seconds is None else self._drain_seconds
 
     @property
-    def _seconds_to_obey(self) -> float:
+    def _command_timeout_seconds(self) -> float:
         own = sum(it.connections for it in self._reports.values())
         inherited = sum(it.connections for it in self._pool.predecessors.reports(self._listener))
-        return OBEY_SECONDS + OBEY_SECONDS_PER_CONNECTION * (own + inherited)
+        return COMMAND_SECONDS + COMMAND_SECONDS_PER_CONNECTION * (own + inherited)
 
     @property
-    def _place(self) -> str:
+    def _endpoint_text(self) -> str:
         return show_place(self._listener.address, self._listener.port)
 
     def _send_close(self) -> None:
-        self._timeout.deadline = current_time() + self._seconds_to_drain + self._seconds_to_obey
+        self._timeout.deadline = current_time() + self._seconds_to_drain + self._command_timeout_seconds
         self._pool.predecessors.close(self._listener, self._seconds_to_drain)
         for index in tuple(self._open_in):
             worker = self._pool.workers[index]

@@ -1,4 +1,4 @@
-"""The part of a listener that outlives its tenures and edits: its keys, its files, and the state of its backends."""
+"""The state of a listener that outlives tenures and edits: its configuration, files and backend health."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SetupUser(Protocol):
-    """The listener that passes a setup on to the workers."""
+    """The active listener, which forwards the changes of a `Setup` to the workers."""
 
     def send_options(self) -> None:
         """Pass on new options, together with the backends."""
@@ -28,9 +28,10 @@ class SetupUser(Protocol):
 
 
 class Setup:
-    """The keys in force, between `enter` and `leave`.
+    """The configuration that currently applies to a listener, between `enter` and `leave`.
 
-    An edit comes into force as a whole, when the files that it names are read. Until then the keys before it apply.
+    An edit is applied atomically, once the files that it names have been read. Until then the previous configuration
+    applies.
 
     :param options: the options for the relay in the worker. Their `pemFiles` lists the files that the relay needs.
     :param encode: returns these options for an edited listener; None: the relay takes no edits.
@@ -39,16 +40,18 @@ class Setup:
     def __init__(
         self, pool: WorkerPool, listener: Listener, options: Message, encode: Callable[[Listener], Message] | None
     ) -> None:
-        self._pool, self._encode = pool, encode
+        self._pool = pool
+        self._encode = encode
         self._wanted = listener, options
-        self.listener, self.options = listener, options
-        """The listener in force, and its options with the content of their files."""
+        self.listener = listener
+        self.options = options
+        """The current listener, and its options together with the content of their files."""
         self.is_ready = False
         """Whether the first files are read, so that a worker can serve the listener."""
         self.watch = RouteWatches(pool, self._on_backends)
         self.user: SetupUser | None = None
         self.on_unused_change: Callable[[], None] = lambda: None
-        """Called for a change while there is no user."""
+        """Called when something changes while `user` is None, that is, on standby."""
 
     def enter(self) -> None:
         """Begin to read the files, to look up the names, and to check the backends."""
@@ -56,12 +59,12 @@ class Setup:
         self._apply_wanted()
 
     def leave(self) -> None:
-        """End all of that."""
+        """Stop reading the files, resolving the names and checking the backends."""
         self.watch.leave()
         self._pool.files.forget(self)
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        """Apply the edited `listener`; see `kubevip.abc.SupportsEdits`."""
         if self._encode is None:
             return False
         self._wanted = listener, self._encode(listener)
@@ -76,23 +79,27 @@ class Setup:
             self._apply_wanted()
 
     def find_outage(self) -> str:
-        """Return why this node turns the clients away, as far as it knows that while it only stands by."""
+        """Return why this node could not serve any client; "" if it could. Also works on standby."""
         return self._pool.files.find_unusable(_files_of(self.options)) or self.watch.find_outage()
 
     def find_warning(self) -> str:
-        """Return a fault that turns no client away yet: a broken file, or a name that is gone."""
-        files, named = self._pool.files, _files_of(self.options)
+        """Return a problem that does not affect clients yet: an invalid file, or a name that no longer exists."""
+        files = self._pool.files
+        named = _files_of(self.options)
         return "" if files.find_unusable(named) else files.find_problem(named) or self.watch.find_warning()
 
     def _apply_wanted(self) -> None:
-        (listener, options), files = self._wanted, self._pool.files
+        (listener, options) = self._wanted
+        files = self._pool.files
         needed = _files_of(options)
         files.follow(self, needed, self._apply_wanted)
         if not files.has_read(needed):
             return
         options = options | {"pem": files.contents(needed)}
         is_edited = options != self.options
-        self.listener, self.options, self.is_ready = listener, options, True
+        self.listener = listener
+        self.options = options
+        self.is_ready = True
         self.watch.configure(listener, options)
         if self.user is not None and is_edited:
             self.user.send_options()

@@ -1,4 +1,4 @@
-"""A bound listener that is ready long before its address is here: its sockets are open, and need only listen."""
+"""Prepares a listener on a node that does not hold its virtual IP, so that a failover only has to call listen()."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 class StandbyListener:
     """A bound listener whose sockets are open and only have to listen. A `kubevip.Standby`.
 
-    Its setup reads files, looks up names and checks backends all the time, so a takeover waits for none of that.
+    Its `Setup` reads files, resolves names and checks backends all the time, so a failover waits for none of these.
     """
 
     def __init__(
@@ -41,7 +41,9 @@ class StandbyListener:
         sockets: Sequence[socket.socket],
         report: Callable[[ListenerHealth], None],
     ) -> None:
-        self._pool, self._setup, self._report = pool, setup, report
+        self._pool = pool
+        self._setup = setup
+        self._report = report
         self._sockets = tuple(sockets)
         self._served: ServedListener | None = None
         self._leaving: list[ServedListener] = []
@@ -53,7 +55,7 @@ class StandbyListener:
         return self._served is None and not self._leaving
 
     def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        """Apply the edited `listener`; see `kubevip.abc.SupportsEdits`."""
         return self._setup.edit(listener)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
@@ -61,7 +63,7 @@ class StandbyListener:
         self._setup.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections go on for `seconds` once the listener is closed, or from now on if it is closing."""
+        """Let open connections stay open for `seconds` once the listener is closed, or from now on if it is closing."""
         self._drain_seconds = seconds
         for served in (self._served, *self._leaving):
             if served is not None:
@@ -91,7 +93,8 @@ class StandbyListener:
 
     async def close(self) -> None:
         """Stop listening, reset the connections or let them drain; see `ServedListener.leave`."""
-        served, self._served = self._served, None
+        served = self._served
+        self._served = None
         if served is None:
             return
         self._leaving.append(served)
@@ -109,14 +112,15 @@ class StandbyListener:
                 served.stop_waiting()
 
     def report_failure(self) -> None:
-        """Report, while not listening, why this node would serve badly: workers that keep ending, a broken file."""
-        failure, outage = self._pool.failure, self._setup.find_outage()
+        """On standby, report why this node could not serve well, such as crashing workers or an invalid file."""
+        failure = self._pool.failure
+        outage = self._setup.find_outage()
         health = ListenerHealth(
             problem=failure or outage,
             warning=self._setup.find_warning(),
             is_broken=bool(failure),
             is_unusable=bool(outage),
-            shortfall=self._setup.watch.find_shortfall(),
+            shortfall=self._setup.watch.find_failed_route_share(),
         )
         if self._served is None and health != self._reported:
             self._reported = health

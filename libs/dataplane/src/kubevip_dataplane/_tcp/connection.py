@@ -15,14 +15,14 @@ if TYPE_CHECKING:
     from kubevip_dataplane._tcp.settings import TcpSettings
     from kubevip_dataplane.worker import BalancedListener, Origin, Socket, Target
 
-#: The most bytes that are read from a client before it has a backend: most first messages are shorter.
+#: The maximum number of bytes read from a client before it has a backend. Most first messages are shorter.
 FIRST_BYTES = 4 << 10
 
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
 class Connection:
-    """Tries backends, each at most once, until one accepts; from then on its two ends relay by themselves."""
+    """Tries backends, each at most once, until one accepts. After that, the two `End` objects relay the bytes."""
 
     __slots__ = (
         "_client",
@@ -45,7 +45,8 @@ class Connection:
     """Whether the bytes of the backend reach the client unchanged."""
 
     def __init__(self, listener: BalancedListener[TcpSettings], sock: Socket, host: str) -> None:
-        self._listener, self._host = listener, host
+        self._listener = listener
+        self._host = host
         self.origin: Origin | None = None
         """The PROXY header that the client sent."""
         self._client = End(self, sock, listener.resources)
@@ -64,7 +65,10 @@ class Connection:
         self.is_over = False
 
     def start(self) -> None:
-        """Find a backend. Bytes that the client has sent already save a packet of the backend's handshake."""
+        """Find a backend.
+
+        Bytes that the client has already sent go out with the last ACK of the backend's handshake.
+        """
         try:
             self._first = self._client.sock.recv(FIRST_BYTES)
         except BlockingIOError:
@@ -76,7 +80,7 @@ class Connection:
 
     @property
     def line(self) -> Hashable:
-        """All connections may use the same backends."""
+        """The key of the queue to wait in. There is only one queue, because all connections use the same backends."""
         return None
 
     def seek(self) -> bool:
@@ -103,7 +107,7 @@ class Connection:
         listener = self._listener
         return listener.backends.choose(listener.resources.loop.now, self._tried, client)
 
-    def turn_away(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Reset the client: no backend has room for it."""
         self.reset()
 
@@ -113,7 +117,8 @@ class Connection:
         sock = listener.connect(target, has_data=self._first != b"")
         if sock is None:
             return False
-        self.target, self.deadline = target, listener.resources.loop.now + listener.options.connect_seconds
+        self.target = target
+        self.deadline = listener.resources.loop.now + listener.options.connect_seconds
         target.connections += 1
         self._server = End(self, sock, listener.resources, self.can_splice)
         self._server.watch(WATCH_ALL)
@@ -132,12 +137,12 @@ class Connection:
             self._accepted(end, events)
 
     def watch_client(self) -> None:
-        """Notice from now on when the client gives up: finding a backend takes its time."""
+        """Start to watch whether the client disconnects, because connecting to a backend is taking a while."""
         if not self._client.mask:
             self._client.watch(WATCH)
 
     def timed_out(self) -> None:
-        """Give the backend that is tried up, and try the next."""
+        """Abandon the current connection attempt, which timed out, and try the next backend."""
         target = self._abandon()
         listener = self._listener
         reason = f"no answer within {listener.options.connect_seconds:g} s"
@@ -145,7 +150,7 @@ class Connection:
         listener.find_backend(self)
 
     def redirect(self) -> None:
-        """Give the backend that is tried up, because it was removed, and try the next."""
+        """Abandon the current connection attempt, because its backend was removed, and try the next backend."""
         self._listener.backends.spared(self._abandon())
         self._listener.find_backend(self)
 
@@ -155,20 +160,26 @@ class Connection:
         assert self.target is not None
         self._listener.connecting.pop(self, None)
         self._server.close()
-        target, self._server, self.target = self.target, None, None
+        target = self.target
+        self._server = None
+        self.target = None
         self._listener.leave(target)
         return target
 
     def _accepted(self, server: End, events: int) -> None:
         assert self.target is not None
-        listener, client = self._listener, self._client
+        listener = self._listener
+        client = self._client
         listener.connecting.pop(self, None)
         listener.answered(self.target)
         self._tried = ()
-        self.is_up, self.active_at = True, listener.resources.loop.now
-        client.other, server.other = server, client
+        self.is_up = True
+        self.active_at = listener.resources.loop.now
+        client.other = server
+        server.other = client
         client.target = server.target = self.target
-        first, self._first = self._first, b""
+        first = self._first
+        self._first = b""
         server.delays_acks = first != b""
         if listener.options.proxy_protocol is not None:
             first = self._header(listener.options.proxy_protocol) + first
@@ -191,7 +202,7 @@ class Connection:
         return encode_header(version, (self._host, port), target)
 
     def check_time(self, now: float) -> None:
-        """Reset the connection if no byte has moved for too long; notice from now on when either side vanishes."""
+        """Reset the connection if it has been idle for too long; otherwise turn on TCP keepalive for both sides."""
         if not self.is_up or self._server is None:
             return
         if self.active_at <= now - self._listener.options.idle_seconds:
@@ -201,8 +212,8 @@ class Connection:
             cast("Socket", self._client.sock).setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             self._listener.keep_alive(cast("Socket", self._server.sock))
 
-    def wind_up(self) -> None:
-        """Do nothing: this proxy cannot see when a TCP connection is idle."""
+    def close_when_idle(self) -> None:
+        """Do nothing, because the proxy cannot tell when a TCP connection is between requests."""
 
     def close(self) -> None:
         """Close the connection: both directions have come to their end."""
@@ -234,9 +245,9 @@ class Connection:
 
 
 def _refusal(end: End) -> int:
-    """Return the error with which a backend refused the connection; 0 when it sent bytes before it closed.
+    """Return the errno with which a backend refused the connection; 0 if it sent bytes before it closed.
 
-    In that case no other backend is tried: the client gets this backend's bytes, and then its end.
+    If the backend sent bytes, no other backend is tried. The client gets those bytes, followed by the close.
     """
     try:
         return 0 if cast("Socket", end.sock).recv(1, socket.MSG_PEEK) else errno.ECONNRESET

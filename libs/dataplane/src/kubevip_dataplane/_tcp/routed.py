@@ -20,10 +20,12 @@ HELLO_SECONDS = 5.0
 
 
 #: The most bytes that are read. A ClientHello with post-quantum keys has about 2 KiB.
-MOST_BYTES = 32 << 10
+MAX_BYTES = 32 << 10
 
-_RECORD_HEADER_BYTES, _MESSAGE_HEADER_BYTES = 5, 4
-_HANDSHAKE, _CLIENT_HELLO = 22, 1
+_RECORD_HEADER_BYTES = 5
+_MESSAGE_HEADER_BYTES = 4
+_HANDSHAKE = 22
+_CLIENT_HELLO = 1
 _VERSION_AND_RANDOM_BYTES = 34
 
 
@@ -39,8 +41,9 @@ class HelloReader:
         self._next_record = 0
 
     def feed(self, data: bytes) -> str | None:
-        """Return the server name in lower case; "" when there is none, or this is not TLS; None: more is to come."""
-        received, message = self.received, self._message
+        """Return the server name in lower case, "" if there is none (or no TLS), or None if more data is needed."""
+        received = self.received
+        message = self._message
         received += data
         while (start := self._next_record) < len(received):
             if received[start] != _HANDSHAKE:
@@ -53,7 +56,7 @@ class HelloReader:
             self._next_record = end
             if len(message) >= _MESSAGE_HEADER_BYTES + int.from_bytes(message[1:_MESSAGE_HEADER_BYTES]):
                 return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:])) if message[0] == _CLIENT_HELLO else ""
-        return "" if len(received) >= MOST_BYTES else None
+        return "" if len(received) >= MAX_BYTES else None
 
 
 def _server_name(hello: bytes) -> str:
@@ -112,7 +115,8 @@ class RoutedConnection(Connection):
                 self._choose_route(name)
 
     def _choose_route(self, name: str) -> None:
-        hello, self._hello = self._hello, None
+        hello = self._hello
+        self._hello = None
         if hello is not None and not self.is_over:
             self._first = bytes(hello.received)
             self._take_route(name)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ServerNames:
-    """The routes of a load balancer: a name itself counts first, then the longest `*end` that it ends with."""
+    """The SNI routes of a load balancer. An exact name wins; otherwise the longest matching `*suffix` wins."""
 
     def __init__(self, routes: Iterable[Message]) -> None:
         self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}

@@ -2,17 +2,17 @@
 
 Rules of this module
 
-* Sockets are watched edge-triggered and registered once. An edge is not repeated, so an end that stops reading before
-  its socket is empty needs another wake-up: bytes that the other end did not take (its EPOLLOUT), or a place in the
-  loop's queue because the budget of this turn is used up.
-* A read that fills less than the buffer has emptied the socket (epoll(7), questions 9), and if the FIN was already
-  reported there is nothing behind it either. That saves one failing read per turn. It does not hold before an urgent
-  byte, nor with an error pending: then reading goes on until the kernel says there is no more.
+* Sockets are registered once, edge-triggered. An edge is not repeated, so an end that stops reading before its socket
+  is empty needs another wake-up. That is either EPOLLOUT of the other end, if that end did not take all bytes, or a
+  callback in the loop's queue, if the read budget of this iteration is used up.
+* A read that does not fill the buffer has emptied the socket (epoll(7), question 9). If the FIN was already reported,
+  the stream has ended too. This saves one failing read per iteration. It does not hold before an urgent byte or with a
+  pending error; in those cases reading continues until the kernel has no more data.
 * At most one buffer, or one pipe, of bytes waits between the two ends; while it does, nothing is read.
 * Small messages are copied through one buffer that all connections share. After `SPLICE_AFTER` full buffers in a row a
   direction is spliced through a pipe, until a turn moves less than `SMALL_BYTES`.
-* An end of data is passed on as a FIN once everything before it was sent; any error resets both ends, so that no peer
-  takes a part for the whole. A FIN that came with the last bytes leaves in one packet with them.
+* End of stream is forwarded as a FIN after all earlier bytes were sent. Any error resets both ends, so that no peer
+  mistakes truncated data for complete data. A FIN that arrived with the last bytes is sent in the same packet.
 """
 
 from __future__ import annotations
@@ -30,17 +30,20 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.resources import Pipe, WorkerResources
     from kubevip_dataplane._worker.sockets import Socket, Stream
 
-#: Full buffers in a row after which a direction is spliced; and bytes in a turn below which it is copied again.
-SPLICE_AFTER, SMALL_BYTES = 3, 16 << 10
+#: A direction switches to splice(2) after SPLICE_AFTER full buffers in a row. It switches back to copying when one loop
+#: iteration moves less than SMALL_BYTES.
+SPLICE_AFTER = 3
+SMALL_BYTES = 16 << 10
 
-#: Reads per direction and turn; then other connections are served.
+#: The maximum number of reads per direction in one loop iteration, so that other connections are served too.
 BUDGET = 8
 
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
-_DOUBTFUL = select.EPOLLPRI | select.EPOLLERR | select.EPOLLHUP
+_SHORT_READ_UNRELIABLE = select.EPOLLPRI | select.EPOLLERR | select.EPOLLHUP
 
-_IN, _OUT = select.EPOLLIN, select.EPOLLOUT
-_TURN = range(BUDGET)
+_IN = select.EPOLLIN
+_OUT = select.EPOLLOUT
+_READS = range(BUDGET)
 
 #: The events that a client is watched for; EPOLLOUT is added when a send to it first blocks.
 WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
@@ -71,7 +74,7 @@ class Pair(Protocol):
 
 
 class _Over:
-    """Takes the place of a closed connection, so that no reference to that is left: not even its own ends."""
+    """Replaces a closed connection in its ends. This breaks the reference cycle, so the connection is freed at once."""
 
     active_at = 0.0
     is_up = is_over = True
@@ -98,10 +101,10 @@ class End:
         "_has_hung_up",
         "_in_pipe",
         "_is_at_eof",
-        "_is_doubtful",
         "_is_holding",
         "_is_queued",
         "_is_shut",
+        "_must_read_until_empty",
         "_pending",
         "_pipe",
         "_resources",
@@ -116,12 +119,15 @@ class End:
 
     def __init__(self, connection: Pair, sock: Stream, shop: WorkerResources, can_splice: bool = True) -> None:
         self.connection: Pair = connection
-        self.sock, self.fd, self._resources = sock, sock.fileno(), shop
+        self.sock = sock
+        self.fd = sock.fileno()
+        self._resources = shop
         self.other: End | None = None
         self.target = NOBODY
         """The backend for which the bytes that are sent on from here are counted."""
         self.delays_acks = False
-        """Whether TCP_QUICKACK is off, until the first bytes come. If they are the last, too, that saves an ACK."""
+        """Whether TCP_QUICKACK is off until the first bytes arrive. This saves an ACK if they are also the last
+        bytes."""
         self.mask = 0
         """The events that the loop watches the socket for; 0: not yet."""
         self._is_holding = False  # bytes wait here that the other end did not take
@@ -133,7 +139,7 @@ class End:
         self._is_shut = False  # a FIN was sent here
         self._has_hung_up = False  # the FIN is in the socket's queue
         self._can_splice = can_splice  # not where this process encrypts
-        self._is_doubtful = not can_splice  # a short read does not prove the socket empty
+        self._must_read_until_empty = not can_splice  # a short read does not prove the socket empty
         self._is_queued = False
 
     def watch(self, mask: int) -> None:
@@ -145,7 +151,7 @@ class End:
         self.mask = mask
 
     def take_over(self, mask: int, received: bytes) -> None:
-        """Get the events of a socket that the loop watches for `mask` already, and of which `received` was read."""
+        """Take over a socket that the loop already watches for `mask`. `received` was already read from the socket."""
         self._resources.loop.hand_over(self.fd, self)
         self.mask = mask
         if received:
@@ -161,10 +167,11 @@ class End:
             self.connection.reset()
 
     def _hold(self, data: bytes) -> None:
-        self._pending, self._is_holding = memoryview(data), True
+        self._pending = memoryview(data)
+        self._is_holding = True
 
     def begin(self) -> None:
-        """Begin to relay, also the bytes that were read already or wait in a buffer of TLS, which cause no event."""
+        """Start to relay. This includes bytes that were already read or are buffered by TLS, which cause no event."""
         self.watch(WATCH_ALL)
         self._queue()
 
@@ -191,15 +198,15 @@ class End:
         if events & _READABLE:
             if events & select.EPOLLRDHUP:
                 self._has_hung_up = True
-            if events & _DOUBTFUL:
-                self._is_doubtful = True
+            if events & _SHORT_READ_UNRELIABLE:
+                self._must_read_until_empty = True
             if not self._is_holding:
                 self.pump()
             elif events & select.EPOLLERR:
                 connection.reset()  # the peer reset it, and its earlier bytes cannot be delivered
 
     def pump(self) -> None:
-        """Move bytes to the other end until either would block or the budget of this turn is used up."""
+        """Move bytes to the other end until either socket would block or the read budget is used up."""
         other = self.other
         if other is None:
             return
@@ -216,7 +223,7 @@ class End:
 
     def _copy(self, other: End) -> None:
         buffer = self._resources.buffer
-        for _ in _TURN:
+        for _ in _READS:
             try:
                 size = self.sock.recv_into(buffer)
             except BlockingIOError:
@@ -224,7 +231,7 @@ class End:
             if size == 0:
                 self._finish(other)
                 return
-            is_empty = size < BUFFER_BYTES and not self._is_doubtful
+            is_empty = size < BUFFER_BYTES and not self._must_read_until_empty
             try:
                 if is_empty and self._has_hung_up:
                     sent = cast("Socket", other.sock).send(buffer[:size], socket.MSG_MORE)
@@ -233,7 +240,8 @@ class End:
             except BlockingIOError:
                 sent = 0
             self.target.transferred_bytes += sent
-            if self.delays_acks and not self._has_hung_up:  # the peer may wait for it with its next piece (RFC 896)
+            # The peer may be waiting for this ACK before it sends more (Nagle, RFC 896).
+            if self.delays_acks and not self._has_hung_up:
                 self.delays_acks = False
                 cast("Socket", self.sock).setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
             if size == BUFFER_BYTES:
@@ -259,7 +267,7 @@ class End:
             self._copy(other)
             return
         moved = 0
-        for _ in _TURN:
+        for _ in _READS:
             try:
                 size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=SPLICE_FLAGS)
             except BlockingIOError:
@@ -273,7 +281,8 @@ class End:
                 return
             moved += size
             self.target.transferred_bytes += size
-            self._in_pipe, self._is_holding = size, True
+            self._in_pipe = size
+            self._is_holding = True
             if not self._flush(other):
                 return
         self._drop_pipe()
@@ -291,7 +300,8 @@ class End:
                     return False
                 self._pending = None
             elif self._pipe is not None:
-                read_fd, write_to = self._pipe.read_fd, other.fd
+                read_fd = self._pipe.read_fd
+                write_to = other.fd
                 while self._in_pipe:
                     self._in_pipe -= os.splice(read_fd, write_to, self._in_pipe, flags=SPLICE_FLAGS)
         except BlockingIOError:
@@ -328,7 +338,8 @@ class End:
         """Give the pipe back if it is empty, else close it."""
         if self._pipe is not None:
             self._resources.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
-            self._pipe, self._in_pipe = None, 0
+            self._pipe = None
+            self._in_pipe = 0
 
     def close(self) -> None:
         """Close the socket and drop the waiting bytes; no events come any more. Harmless when it is closed."""
@@ -336,8 +347,10 @@ class End:
             return
         if self._pipe is not None:
             self._drop_pipe()
-        self._pending, self._is_holding = None, False
-        self.other, self.connection = None, _OVER
+        self._pending = None
+        self._is_holding = False
+        self.other = None
+        self.connection = _OVER
         self._resources.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
-from kubevip_dataplane._worker.admission.entrance import Admission
+from kubevip_dataplane._worker.admission.access import Admission
 from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
 from kubevip_dataplane._worker.sockets import acceptor, count_waiting, new_socket, set_keepalive
@@ -26,24 +26,27 @@ if TYPE_CHECKING:
     from kubevip_dataplane._backends.target import Target
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.admission.proxy_protocol import Origin
-    from kubevip_dataplane._worker.admission.queue import Seeker
+    from kubevip_dataplane._worker.admission.queue import BackendRequester
     from kubevip_dataplane._worker.relayed import Attempt, Relayed
     from kubevip_dataplane._worker.resources import WorkerResources
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket
 
-#: Clients accepted per turn; then the open connections are served. Measured: with 8 a short connection takes a tenth
-#: less time than with 64. Of a long queue an eighth is accepted, so that a burst gets in beside busy clients.
-ACCEPT_FEW, ACCEPT_MOST = 8, 64
+#: The number of clients accepted per loop iteration, before open connections are served again. With 8, a short
+#: connection takes a tenth less time than with 64. If the queue is long, an eighth of it is accepted, so that a burst
+#: of new clients is not starved by busy connections.
+ACCEPT_FEW = 8
+ACCEPT_MAX = 64
 
-#: Connections that a closing listener resets per turn. Resetting thousands takes a large part of a second, and other
-#: listeners are served meanwhile: among them its own successor, when the node gets its lease back.
+#: The number of connections that a closing listener resets per loop iteration. Resetting thousands takes most of a
+#: second, and other listeners must be served meanwhile. These include the listener's own successor, if the node gets
+#: its lease back.
 RESETS_PER_TURN = 100
 
-#: A client is watched for giving up once its backend has taken this long.
+#: When a backend takes this long to connect, the proxy starts to watch whether the client disconnects.
 WATCH_CLIENT_SECONDS = 0.1
 
-#: Pause after an accept that failed for want of descriptors or memory, unless a connection ends before.
+#: How long accepting pauses after running out of descriptors or memory, unless a connection ends sooner.
 PAUSE_SECONDS = 0.25
 
 #: Connections are checked this many times per timeout, at least every `SWEEP_SECONDS`.
@@ -55,13 +58,13 @@ _FIRST_CHECK_QUEUE = {"waiting": 1_000_000, "seconds": 30.0}
 
 _EXHAUSTED = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
-#: Errors of connect(2) that are this machine's own: they say nothing about the backend.
+#: Errors of connect(2) that have a local cause, and so say nothing about the backend.
 _OWN_ERRORS = _EXHAUSTED | {errno.EADDRNOTAVAIL, errno.EAGAIN}
 
 
 SettingsT = TypeVar("SettingsT", bound=Settings)
 
-#: A listener that drains waits so long for requests that are on their way, before it ends idle connections.
+#: A draining listener waits this long for requests in transit before it closes idle connections.
 GRACE_SECONDS = 0.5
 
 
@@ -69,7 +72,7 @@ class BalancedListener(Generic[SettingsT]):
     """Accepts the clients of one listening socket. A `kubevip_dataplane.worker.RelayListener`."""
 
     has_lasting_clients = True
-    """Whether TCP keepalive is on for clients from the start; else each connection turns it on (SO_KEEPALIVE)."""
+    """Whether clients have TCP keepalive from the start. If False, each connection sets SO_KEEPALIVE itself."""
 
     def __init__(
         self,
@@ -84,8 +87,9 @@ class BalancedListener(Generic[SettingsT]):
         self.backends = Backends()
         self._queue: BackendQueue | None = None  # only while there is a limit, or a client waits: it costs time
         self.connecting: dict[Attempt, None] = {}
-        """The attempts that wait for a backend, ordered by how long each has waited for its own, longest first."""
-        self._loop, self._notices = shop.loop, notices
+        """The connection attempts in progress, oldest first."""
+        self._loop = shop.loop
+        self._notices = notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
         self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
@@ -109,7 +113,8 @@ class BalancedListener(Generic[SettingsT]):
 
     def set_options(self, settings: SettingsT) -> None:
         """Use `settings` from now on; open connections go on. `set_backends` has to follow."""
-        self.options, limit = settings, settings.backend_limit
+        self.options = settings
+        limit = settings.backend_limit
         self.backends.configure(
             is_least_first=settings.is_least_first,
             most_each=0 if limit is None else int(limit["connections"]),
@@ -155,9 +160,9 @@ class BalancedListener(Generic[SettingsT]):
     # Clients
 
     def on_events(self, events: int) -> None:
-        """Accept the clients that wait, behind the orders of this turn: a client that follows an edit meets it."""
+        """Accept waiting clients, but only after pending commands, so that an edit applies to them."""
         if events & select.EPOLLHUP:
-            self._stop_listening()  # the control process shut it down; its order follows
+            self._stop_listening()  # the control process shut the socket down; a `close` command follows
         else:
             self._loop.call_soon(self._accept_waiting)
 
@@ -170,7 +175,7 @@ class BalancedListener(Generic[SettingsT]):
             self._pause(f"limit of {self.options.most_connections} connections reached: new clients wait")
             return
         waiting = count_waiting(listening)
-        for _ in range(min(room, waiting, max(ACCEPT_FEW, waiting // 8), ACCEPT_MOST)):
+        for _ in range(min(room, waiting, max(ACCEPT_FEW, waiting // 8), ACCEPT_MAX)):
             if self._is_paused:
                 return
             try:
@@ -198,8 +203,8 @@ class BalancedListener(Generic[SettingsT]):
 
     # Backends
 
-    def find_backend(self, seeker: Seeker) -> None:
-        """Let `seeker` begin with a backend, as soon as one has room."""
+    def find_backend(self, seeker: BackendRequester) -> None:
+        """Let `seeker` connect to a backend, now or as soon as a backend has room."""
         if self._queue is None:
             if seeker.seek():
                 return
@@ -207,7 +212,7 @@ class BalancedListener(Generic[SettingsT]):
         self._queue.admit(seeker)
 
     def leave(self, target: Target) -> None:
-        """Note that `target` serves one client less."""
+        """Record that `target` serves one client fewer."""
         target.connections -= 1
         if self._queue is not None:
             self._queue.wake()
@@ -237,7 +242,7 @@ class BalancedListener(Generic[SettingsT]):
         return sock
 
     def _last_socket(self, target: Target) -> Socket | None:
-        """Return a socket for `target` though no more files may be opened, if there is a descriptor in reserve."""
+        """Create a socket for `target` from the reserved descriptor, after the limit of open files was reached."""
         if self.resources.spend_reserve():
             try:
                 return new_socket(target.family)
@@ -247,7 +252,7 @@ class BalancedListener(Generic[SettingsT]):
         return None
 
     def keep_alive(self, sock: Socket) -> None:
-        """Turn on TCP keepalive for a backend's socket. It takes four system calls, so short connections do without."""
+        """Turn on TCP keepalive for a backend socket. This takes four system calls, so short connections skip it."""
         set_keepalive(sock, self.options.keepalive_seconds)
 
     def answered(self, target: Target) -> None:
@@ -265,7 +270,7 @@ class BalancedListener(Generic[SettingsT]):
             self.failed(target, os.strerror(code).lower(), is_silent=is_silent)
 
     def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
-        """Note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
+        """Record that a connection to `target` failed. `is_silent` means that it timed out."""
         self._connect_errors += 1
         self.backends.failed(target, reason, self.now, is_silent=is_silent)
         self._report_backends()
@@ -278,7 +283,7 @@ class BalancedListener(Generic[SettingsT]):
                 self._queue.wake()
 
     def complain(self, error: OSError) -> None:
-        """Pause accepting for a moment: this machine lacks descriptors, memory or ports."""
+        """Pause accepting briefly, because this machine has run out of descriptors, memory or ports."""
         self._pause(f"{(error.strerror or str(error)).lower()}: new clients wait")
         self._resume_later()
 
@@ -294,7 +299,8 @@ class BalancedListener(Generic[SettingsT]):
             if not self.resources.restock():
                 self._resume_later()
                 return
-            self._is_paused, self._pause_reason = False, ""
+            self._is_paused = False
+            self._pause_reason = ""
             self._loop.modify(self._listening.fileno(), select.EPOLLIN)
             self._notices.changed()
 
@@ -325,7 +331,7 @@ class BalancedListener(Generic[SettingsT]):
         return min(WATCH_CLIENT_SECONDS, self.options.connect_seconds / 4)
 
     def _tick(self) -> None:
-        """Time out, or watch the client of, the attempts that have waited for a backend for a while."""
+        """Time out overdue connection attempts, and start to watch the clients of slow attempts."""
         now = self.now
         for attempt in tuple(self.connecting):
             if attempt.deadline <= now:
@@ -337,7 +343,7 @@ class BalancedListener(Generic[SettingsT]):
             self._loop.call_at(now + self._tick_seconds, self._tick)
 
     def _sweep_later(self) -> None:
-        """Plan the next sweep. An edit may bring it forward, and never puts it off: edits may come without a pause."""
+        """Schedule the next timeout sweep. An edit never postpones it, because frequent edits would then prevent it."""
         seconds = min(self._shortest_timeout() / SWEEPS_PER_TIMEOUT, SWEEP_SECONDS, self.options.keepalive_seconds)
         if self.now + seconds < self._sweep_at:
             self._sweep_at = self.now + seconds
@@ -357,11 +363,12 @@ class BalancedListener(Generic[SettingsT]):
         self._sweep_at = math.inf
         self._sweep_later()
 
-    # Orders from the control process
+    # Commands from the control process
 
     def set_backends(self, targets: Sequence[Target], drain_seconds: float) -> None:
         """Use `targets` for new connections; reset those to removed ones after `drain_seconds`."""
-        before, now = self.backends.keys, self.now
+        before = self.backends.keys
+        now = self.now
         self.backends.replace(targets)
         for key in self.backends.keys:
             self._leaving.pop(key, None)
@@ -394,10 +401,10 @@ class BalancedListener(Generic[SettingsT]):
         """Stop listening at once; reset the connections after `drain_seconds`, and report when all are over."""
         self.retire(drain_seconds)
         if not self._is_closed and drain_seconds > 0:
-            self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._wind_up)
+            self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._close_idle_connections)
 
     def retire(self, drain_seconds: float) -> None:
-        """Close, but keep idle connections: their clients may be sending a request in this moment."""
+        """Close the listener but keep idle connections open, because a request may be in transit on them."""
         if self._is_closed:
             return
         self._stop_listening()
@@ -410,11 +417,11 @@ class BalancedListener(Generic[SettingsT]):
         else:
             self._loop.call_at(self._close_at, self._expire)
 
-    def _wind_up(self) -> None:
+    def _close_idle_connections(self) -> None:
         """End the idle connections."""
         self._admission.close()
         for connection in tuple(self._connections):
-            connection.wind_up()
+            connection.close_when_idle()
         if not self._connections:
             self._finish()
 
@@ -430,7 +437,7 @@ class BalancedListener(Generic[SettingsT]):
             return
         for connection in over:
             connection.hang_up()
-        self._finish()  # the address may go now: the backends are reset from another one
+        self._finish()  # the virtual IP may be removed now; backends are reset from another address
         for connection in over:
             connection.reset()
 
@@ -447,7 +454,7 @@ class BalancedListener(Generic[SettingsT]):
             self._notices.closed()
 
     def tell(self) -> None:
-        """Send the control process a new report soon: `health` returns something else now."""
+        """Schedule a report to the control process, because the result of `health` has changed."""
         self._notices.changed()
 
     def health(self) -> Message:

@@ -1,7 +1,7 @@
 """The event loop of a worker: one epoll instance, edge-triggered where its users say so, with timers.
 
-Within one batch of events no descriptor is closed before the batch is over (`discard`): its number could otherwise be
-given to a new connection, which would then get the old one's events.
+`discard` delays closing a descriptor until the current batch of events is handled. Otherwise a new connection could get
+the same descriptor number, and would receive the events of the old connection.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Events taken per turn; bounds how late timers and messages are at full load.
+#: The maximum number of events per iteration. This bounds the delay of timers and messages at full load.
 BATCH = 256
 
 
@@ -43,7 +43,7 @@ class Loop:
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:
         self._clock = clock
         self.now = clock()
-        """The clock, read once per turn."""
+        """The time, which is read once per loop iteration."""
         self._epoll = select.epoll()
         self._sources: dict[int, Source] = {}
         self._soon: deque[Callable[[], None]] = deque()
@@ -79,11 +79,11 @@ class Loop:
             thing.close()
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Call `callback` after the events in hand."""
+        """Call `callback` after the current batch of events."""
         self._soon.append(callback)
 
     def call_first(self, callback: Callable[[], None]) -> None:
-        """Call `callback` after the events in hand, before the callbacks of `call_soon`."""
+        """Call `callback` after the current batch of events, but before the callbacks of `call_soon`."""
         self._soon.appendleft(callback)
 
     def call_at(self, when: float, callback: Callable[[], None]) -> None:
@@ -103,7 +103,7 @@ class Loop:
             self.turn(self._timeout())
 
     def turn(self, patience: float | None) -> None:
-        """Wait up to `patience` seconds (None: for ever) for events; handle them, the callbacks and the due timers."""
+        """Run one iteration: wait up to `patience` seconds (None: forever), then handle events and callbacks."""
         batch = self._epoll.poll(patience, BATCH)
         self.now = self._clock()
         sources = self._sources
@@ -119,7 +119,8 @@ class Loop:
         for _ in range(len(self._soon)):
             self._soon.popleft()()
         while self._timers and self._timers[0][0] <= self.now:
-            heappop(self._timers)[2]()
+            _, _, callback = heappop(self._timers)
+            callback()
 
     def _timeout(self) -> float | None:
         if self._soon:

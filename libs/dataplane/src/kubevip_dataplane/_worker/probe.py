@@ -1,4 +1,4 @@
-"""One connection that finds out whether a backend works. It reaches the backend as clients' traffic does."""
+"""A single health probe of a backend. It connects in the same way as client traffic."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.sockets import Socket, Stream
 
 #: The most bytes of an answer that are searched for the expected text.
-MOST_ANSWER_BYTES = 64 << 10
+MAX_RESPONSE_BYTES = 64 << 10
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
 _WATCH = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
@@ -32,8 +32,8 @@ _chunk_line = re.compile(rb"([0-9A-Fa-f]{1,8})(?:[ \t;][^\n]*|\r)?\n").match
 _end_of_head = re.compile(rb"\n\r?\n")  # a recipient may take a bare LF for the end of a line (RFC 9112 2.2)
 
 
-class Expectation(NamedTuple):
-    """A good answer contains `text`; in HTTP its body does, and it has `status` (None: any of 200 to 399)."""
+class ExpectedResponse(NamedTuple):
+    """What a healthy backend responds: data that contains `text`, and in HTTP also `status` (None: 200 to 399)."""
 
     is_http: bool
     status: int | None
@@ -48,8 +48,8 @@ class Expectation(NamedTuple):
         """Whether the backend has to send an answer."""
         return self.is_http or bool(self.text) or self.pattern is not None
 
-    def judge(self, answer: bytes, *, is_complete: bool) -> str | None:
-        """Return "" for a good answer, else its fault; None when that depends on bytes still to come."""
+    def evaluate(self, answer: bytes, *, is_complete: bool) -> str | None:
+        """Return "" if the response passes, the reason if it fails, and None if more bytes are needed to decide."""
         if not answer:
             return "it ended the connection without an answer" if is_complete else None
         if self.is_http:
@@ -64,13 +64,13 @@ class Expectation(NamedTuple):
                 return f"it answered {status}"
             answer = _body_of(answer) if self.text or self.pattern else b""
         if self.pattern is not None:
-            return _judge_by_pattern(self.pattern, answer, is_complete=is_complete)
+            return _evaluate_pattern(self.pattern, answer, is_complete=is_complete)
         if self.text in answer:
             return ""
         return f"its answer lacks {repr(self.text[:80])[1:]}" if is_complete else None
 
 
-def _judge_by_pattern(pattern: Pattern, answer: bytes, *, is_complete: bool) -> str | None:
+def _evaluate_pattern(pattern: Pattern, answer: bytes, *, is_complete: bool) -> str | None:
     try:
         if pattern.search(answer):
             return ""
@@ -99,10 +99,10 @@ def _body_of(response: bytes) -> bytes:
     return b"".join(pieces)
 
 
-def _read_expectation(wire: Message, *, is_http: bool = False) -> Expectation:
+def _read_expectation(wire: Message, *, is_http: bool = False) -> ExpectedResponse:
     text = bytes.fromhex(wire.get("expectHex", ""))
     pattern = Pattern(wire["expectPattern"]) if wire.get("expectPattern") else None
-    return Expectation(is_http, wire.get("status"), text, wire.get("highestStatus"), pattern)
+    return ExpectedResponse(is_http, wire.get("status"), text, wire.get("highestStatus"), pattern)
 
 
 class ProbeSettings:
@@ -112,7 +112,8 @@ class ProbeSettings:
     """
 
     def __init__(self, wire: Message) -> None:
-        self._wire, self._backend_tls = wire, cast("Message", wire.get("backendTls") or {})
+        self._wire = wire
+        self._backend_tls = cast("Message", wire.get("backendTls") or {})
         self._is_http = wire["type"] in ("http", "https")
         self._send = bytes.fromhex(wire.get("sendHex", ""))
         self._context: SSLContext | None = None
@@ -124,7 +125,7 @@ class ProbeSettings:
         """The bytes to send and the expected answer of each step after the first."""
         self.timeout_seconds = float(wire["timeoutSeconds"])
         self.connect_seconds: float | None = wire.get("connectSeconds")
-        """The time for the connection, after which `timeout_seconds` begins; None: that covers both."""
+        """The connect timeout, after which `timeout_seconds` starts. If None, `timeout_seconds` covers both phases."""
         self.is_dialogue = bool(self._send or self.further_steps) or self.expectation.needs_answer
         """Whether the backend has to do more than to accept or encrypt a connection."""
 
@@ -149,21 +150,22 @@ class ProbeSettings:
     def context_for(self, target: Target) -> SSLContext | None:
         """Return the TLS context for `target`; None: the connection is plain.
 
-        :raises OSError: when the file of the authorities or of the client certificate cannot be used.
+        :raises OSError: when the file of the CAs or of the client certificate cannot be used.
         """
         if not self._is_encrypted(target):
             return None
         if self._context is None:
             from kubevip_dataplane.tls import client_context
 
-            ca_file, contents = self._wire.get("caFile"), self._wire.get("pem")
+            ca_file = self._wire.get("caFile")
+            contents = self._wire.get("pem")
             self._context = client_context(
                 ca_file=ca_file, verify=ca_file is not None, certificate=self.certificate, contents=contents
             )
         return self._context
 
     def server_name_of(self, target: Target) -> str:
-        """Return the name that the certificate of `target` has to bear."""
+        """Return the name that the certificate of `target` has to contain."""
         return self._backend_tls.get("serverName") or str(self._wire.get("host") or "").partition(":")[0] or target.name
 
     def request_for(self, target: Target) -> bytes:
@@ -182,11 +184,14 @@ class ProbeSettings:
 class Probe:
     """Connects to `target` once, after `begin`.
 
-    :param done: called once: with "" if the backend works, else with the reason; with None if nothing was found out.
+    :param done: called once, with "" if the backend works, the reason if it does not, or None if that is unknown.
     """
 
     def __init__(self, loop: Loop, settings: ProbeSettings, target: Target, done: Callable[[str | None], None]) -> None:
-        self._loop, self._settings, self._target, self._done = loop, settings, target, done
+        self._loop = loop
+        self._settings = settings
+        self._target = target
+        self._done = done
         self._sock: Stream | None = None
         self._context: SSLContext | None = None
         self._fd = -1
@@ -209,7 +214,8 @@ class Probe:
         except OSError:
             self.end(None)  # this machine lacks a resource, which says nothing about the backend
             return
-        self._sock, self._fd = sock, sock.fileno()
+        self._fd = sock.fileno()
+        self._sock = sock
         sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
         self._loop.add(self._fd, self, _WATCH)
         if self._settings.connect_seconds is None:
@@ -264,12 +270,12 @@ class Probe:
         if self._expectation.needs_answer:
             self._read()
         else:
-            self._go_on(is_complete=False)
+            self._advance_steps(is_complete=False)
 
-    def _go_on(self, *, is_complete: bool) -> None:
-        """Take the steps whose answers have come. End the probe after the last step, or at a bad answer."""
+    def _advance_steps(self, *, is_complete: bool) -> None:
+        """Run the next steps for which the response has arrived. End the probe after the last step or a failure."""
         assert self._sock is not None
-        while (reason := self._judge(is_complete=is_complete)) == "":
+        while (reason := self._evaluate(is_complete=is_complete)) == "":
             if (step := next(self._further_steps, None)) is None:
                 break
             request, self._expectation = step
@@ -279,14 +285,17 @@ class Probe:
         if reason is not None:
             self.end(reason)
 
-    def _judge(self, *, is_complete: bool) -> str | None:
-        return self._expectation.judge(self.answer, is_complete=is_complete) if self._expectation.needs_answer else ""
+    def _evaluate(self, *, is_complete: bool) -> str | None:
+        return (
+            self._expectation.evaluate(self.answer, is_complete=is_complete) if self._expectation.needs_answer else ""
+        )
 
     def _read(self) -> None:
         assert self._sock is not None
-        is_complete, error = True, None
+        is_complete = True
+        error = None
         try:
-            while (room := MOST_ANSWER_BYTES - len(self.answer)) and (data := self._sock.recv(room)):
+            while (room := MAX_RESPONSE_BYTES - len(self.answer)) and (data := self._sock.recv(room)):
                 self.answer += data
         except BlockingIOError:
             is_complete = False
@@ -295,7 +304,7 @@ class Probe:
         if error is not None and not self.answer:
             self._fail(error)
         else:
-            self._go_on(is_complete=is_complete)
+            self._advance_steps(is_complete=is_complete)
 
     def _fail(self, error: OSError) -> None:
         self.end((error.strerror or str(error)).lower())
@@ -310,7 +319,7 @@ class Probe:
             return
         self.is_timed_out = True
         if self.answer:
-            self.end(self._judge(is_complete=True))
+            self.end(self._evaluate(is_complete=True))
         else:
             self.end(f"no answer within {self._settings.timeout_seconds:g} s")
 
@@ -321,7 +330,8 @@ class Probe:
         self._is_over = True
         if (sock := self._sock) is not None:
             self._sock = None
-            # A RST leaves no socket in TIME_WAIT. Databases log it as an error, so a dialogue with them ends by a FIN.
+            # A RST avoids TIME_WAIT. But databases log a RST as an error, so checks that exchange non-HTTP data end
+            # with a FIN.
             if not self._settings.is_dialogue or self._settings.expectation.is_http:
                 reset_on_close(sock)
             self._loop.discard(self._fd, sock)

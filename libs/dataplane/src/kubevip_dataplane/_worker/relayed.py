@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from kubevip_dataplane._worker.admission.queue import Seeker
+from kubevip_dataplane._worker.admission.queue import BackendRequester
 from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ _NO_BACKENDS = frozenset[str]()
 
 
 class Settings:
-    """The options that every load balancer has, as a worker uses them; spans in seconds."""
+    """The options that every load balancer has, in the form that a worker uses. Durations are in seconds."""
 
     __slots__ = (
         "backend_limit",
@@ -65,13 +65,13 @@ class Attempt(Protocol):
     """When the backend must have accepted."""
 
     def timed_out(self) -> None:
-        """Give the backend up, and try the next."""
+        """Abandon this attempt, which timed out, and try the next backend."""
 
     def watch_client(self) -> None:
-        """Notice from now on when the client gives up: finding a backend takes its time."""
+        """Start to watch whether the client disconnects, because connecting to a backend is taking a while."""
 
 
-class Relayed(Seeker, Protocol):
+class Relayed(BackendRequester, Protocol):
     """The connection of one client."""
 
     @property
@@ -91,10 +91,10 @@ class Relayed(Seeker, Protocol):
         """End the connection if one of its timeouts has passed."""
 
     def redirect(self) -> None:
-        """Give up the backend that is tried, because it was removed, and try the next."""
+        """Abandon the current attempt, because its backend was removed, and try the next backend."""
 
-    def wind_up(self) -> None:
-        """Note that the listener closes: end when the current exchange is done."""
+    def close_when_idle(self) -> None:
+        """Close the connection after its current exchange, because the listener is closing."""
 
     def hang_up(self) -> None:
         """Reset the client's side; nothing is relayed any more. `reset` follows."""

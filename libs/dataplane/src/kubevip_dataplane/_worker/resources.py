@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
 
-#: Room asked for in a pipe. Measured against this: the default 64 KiB reaches 0.71-0.90 of the throughput, 256 KiB
-#: 0.94. Past a limit per user (pipe-user-pages-soft) the kernel refuses, and the pipe stays as it is.
+#: The requested pipe size. In measurements, the default of 64 KiB reached 0.71-0.90 of the throughput of this size, and
+#: 256 KiB reached 0.94. Beyond a limit per user (pipe-user-pages-soft) the kernel refuses, and the pipe keeps its size.
 PIPE_BYTES = 1 << 20
 
 #: The most empty pipes that are kept for reuse.
-MOST_IDLE = 64
+MAX_IDLE = 64
 
 
 #: Size of the one buffer; a direction that fills it again and again is spliced.
@@ -58,7 +58,7 @@ class Pipes:
 
     def give_back(self, pipe: Pipe, *, is_empty: bool = True) -> None:
         """Keep `pipe` for the next connection if it is empty, else close it."""
-        if is_empty and len(self._idle) < MOST_IDLE:
+        if is_empty and len(self._idle) < MAX_IDLE:
             self._idle.append(pipe)
         else:
             pipe.close()
@@ -72,8 +72,8 @@ class Pipes:
 class WorkerResources:
     """The loop, one buffer, the pipes, and a descriptor in reserve.
 
-    With the reserve a client that was accepted as the last one that fits still gets its backend; after that no client
-    is accepted until the reserve is there again.
+    The reserved descriptor lets the last client that was accepted before the limit of open files still connect to a
+    backend. No further client is accepted until the reserve has been restored.
     """
 
     def __init__(self, loop: Loop) -> None:

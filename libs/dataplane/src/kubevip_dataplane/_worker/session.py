@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.target import Target
 from kubevip_dataplane._messages import Decoder, encode
-from kubevip_dataplane._worker.checks import Checker, Pace
+from kubevip_dataplane._worker.checks import Checker, RateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 HEALTH_SECONDS = 1.0
 
 _CHUNK_BYTES = 64 << 10
-_MOST_SOCKETS = 64
+_MAX_SOCKETS = 64
 
 
 class RelayListener(Protocol):
@@ -66,7 +66,7 @@ class Relay(Protocol):
     ) -> RelayListener:
         """Relay the connections that come in on `listening`.
 
-        `options` are the item's, as the proxy in the control process sent them.
+        `options` are the load balancer's options, as the control process sent them.
 
         The socket is shared with the control process: stop watching it before it is closed.
         """
@@ -74,11 +74,14 @@ class Relay(Protocol):
 
 
 class Session:
-    """Carries out the orders of the control process; ends the loop when that process is gone."""
+    """Executes the commands of the control process, and stops the loop when that process is gone."""
 
     def __init__(self, loop: Loop, channel: socket.socket, relay: Relay) -> None:
-        self._loop, self._channel, self._relay = loop, channel, relay
-        self._decoder, self._pace = Decoder(), Pace(loop)
+        self._loop = loop
+        self._channel = channel
+        self._relay = relay
+        self._decoder = Decoder()
+        self._rate_limiter = RateLimiter(loop)
         self._sockets: deque[int] = deque()
         self._listeners: dict[str, _Entry] = {}
         self._unsent = bytearray()
@@ -87,29 +90,30 @@ class Session:
         loop.add(channel.fileno(), self, select.EPOLLIN)
 
     def on_events(self, events: int) -> None:
-        """Read or write when the events of this turn are done: an order may close other descriptors."""
+        """Read or write after the current batch of events, because a command may close other descriptors."""
         if events & select.EPOLLOUT:
             self._loop.call_soon(self._flush)
         if events & ~select.EPOLLOUT:
             self._loop.call_first(self._read)  # a listener that is to close must not accept its successor's clients
 
     def _read(self) -> None:
-        """Carry out all received orders, so that a new listener has its newest backends before its first client."""
+        """Execute all received commands, so that a new listener has its latest backends before its first client."""
         while True:
             try:
-                data, fds, _flags, _address = socket.recv_fds(self._channel, _CHUNK_BYTES, _MOST_SOCKETS)
+                data, fds, _flags, _address = socket.recv_fds(self._channel, _CHUNK_BYTES, _MAX_SOCKETS)
             except BlockingIOError:
                 return
             except OSError:
-                data, fds = b"", []
+                data = b""
+                fds = []
             self._sockets.extend(fds)
             if not data:
                 self.end()
                 return
             for message in self._decoder.feed(data):
-                self._do(message)
+                self._run_command(message)
 
-    def _do(self, message: Message) -> None:
+    def _run_command(self, message: Message) -> None:
         if message["do"] == "ping":
             self.send({"do": "pong"})
             return
@@ -123,7 +127,7 @@ class Session:
                 )
             case "watch":
                 entry = self._listeners[name] = _Entry(self, name)
-                entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
+                entry.checker = Checker(self._loop, self._rate_limiter, message["check"], entry.report_checks)
                 entry.checker.set_targets(entry.read_targets(message))
             case "backends" | "update" | "edit" | "close" if name not in self._listeners:
                 pass  # it has closed meanwhile
@@ -141,9 +145,11 @@ class Session:
                     known.checker.stop()
                     self.forget(name)
                 elif known.listener is not None:
-                    # Only `BalancedListener` knows the gentler way.
-                    retire = getattr(known.listener, "retire", None) if message.get("keepsIdle") else None
-                    (retire or known.listener.close)(float(message["drain"]))
+                    # Only `BalancedListener` has `retire`, which keeps idle connections open.
+                    close = known.listener.close
+                    if message.get("keepsIdle"):
+                        close = getattr(known.listener, "retire", None) or close
+                    close(float(message["drain"]))
             case other:
                 raise ValueError(f"unknown message {other!r}")
 
@@ -168,7 +174,7 @@ class Session:
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether the control process is behind with reading; messages that can wait should wait."""
+        """Whether the control process is behind in reading, so that messages which are not urgent should wait."""
         return bool(self._unsent)
 
     def send(self, message: Message) -> None:
@@ -203,7 +209,8 @@ class _Entry:
     __slots__ = ("_is_due", "_last", "_name", "_session", "_targets", "checker", "listener")
 
     def __init__(self, session: Session, name: str) -> None:
-        self._session, self._name = session, name
+        self._session = session
+        self._name = name
         self._is_due = False
         self._last = float("-inf")
         self.listener: RelayListener | None = None
@@ -211,7 +218,7 @@ class _Entry:
         self._targets: dict[str, Target] = {}
 
     def read_targets(self, message: Message) -> list[Target]:
-        """Return all backends after a message, which has either all of them or the changed ones."""
+        """Apply a message, which lists either all backends or the changed ones, and return all backends."""
         if "backends" in message:
             self._targets = {}
         for wire in message.get("backends") or message.get("changed", ()):
@@ -234,7 +241,7 @@ class _Entry:
 
     def report_checks(self) -> None:
         if (checker := self.checker) is not None and self._session._listeners.get(self._name) is self:
-            message = {"do": "checked", "id": self._name, "found": checker.take_news(), "problem": checker.problem}
+            message = {"do": "checked", "id": self._name, "found": checker.take_results(), "problem": checker.problem}
             self._session.send(message)
 
     def _report(self) -> None:

@@ -111,16 +111,17 @@ def own_place(fd: int) -> str:
 def count_waiting(listening: socket.socket) -> int:
     """Return how many clients wait to be accepted, at least 1.
 
-    This takes a fifth of an accept(2) that finds no client, for which the kernel makes a socket and throws it away.
+    This is five times cheaper than an accept(2) that finds no client, for which the kernel creates and discards a
+    socket.
     """
     info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)
     return int.from_bytes(info[-4:], sys.byteorder) or 1
 
 
 def set_keepalive(sock: Socket, seconds: int, *, is_on: bool = True) -> None:
-    """Find a peer that vanished: after `seconds` of silence ask `KEEPALIVE_PROBES` times within as long again.
+    """Detect dead peers: after `seconds` of silence, send `KEEPALIVE_PROBES` probes within another `seconds`.
 
-    :param is_on: False: only once SO_KEEPALIVE is set as well.
+    :param is_on: if False, only the timers are set, and the caller turns on SO_KEEPALIVE later.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, is_on)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)

@@ -10,15 +10,15 @@ if TYPE_CHECKING:
     from kubevip_proxy_envoy._resources.names import Resource
 
 
-def bootstrap(folder: Path, node: str) -> Resource:
-    """Return the configuration of an Envoy whose files are in `folder`: admin.sock, listeners.json, clusters.json."""
+def bootstrap(directory: Path, node: str) -> Resource:
+    """Return the bootstrap configuration of an Envoy whose admin socket and resource files are in `directory`."""
 
     def watched(name: str) -> Resource:
-        return {"path_config_source": {"path": str(folder / name)}, "resource_api_version": "V3"}
+        return {"path_config_source": {"path": str(directory / name)}, "resource_api_version": "V3"}
 
     return {
         "node": {"id": node, "cluster": "kubevip"},
-        "admin": {"address": {"pipe": {"path": str(folder / "admin.sock"), "mode": 0o600}}},
+        "admin": {"address": {"pipe": {"path": str(directory / "admin.sock"), "mode": 0o600}}},
         "dynamic_resources": {
             "lds_config": watched("listeners.json"),
             "cds_config": watched("clusters.json"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, span, typed
+from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, span, typed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -24,7 +24,8 @@ _UNLIMITED = dict.fromkeys(("max_connections", "max_pending_requests", "max_requ
 _OVERPROVISIONING = 1_000_000
 
 #: How much of a body is searched for the expected text, and how long an unused connection stays: as in `proxy: http`.
-_ANSWER_BYTES, _IDLE_SECONDS = 64 << 10, 60.0
+_ANSWER_BYTES = 64 << 10
+_IDLE_SECONDS = 60.0
 
 #: Envoy's own limit for the headers of a response over HTTP/2; over HTTP/1.1 it is 80.
 _RESPONSE_HEADER_KIB = 60
@@ -36,14 +37,15 @@ def cluster(
     options: EnvoyOptions,
     check: BackendCheck,
     files: Mapping[Path, bytes],
-    authorities: str,
+    ca_bundle: str,
 ) -> Resource:
     """Return the cluster `name` with `backends`, which have addresses; backends of weight 0 are left out.
 
-    It has no outlier detection: that counts a request that a backend drops, so a client could take the backend out.
+    Outlier detection is off, because it counts requests that a backend drops, so a client could take a backend out of
+    service.
 
     :param files: the content of the files that `options.backend_tls` and `check` name.
-    :param authorities: the file of the authorities that this machine trusts.
+    :param ca_bundle: the file of the CAs that this machine trusts.
     """
     used = [backend for backend in backends if backend.weight]
     endpoints = [
@@ -52,9 +54,10 @@ def cluster(
     ]
     is_traffic_port = all(check.port in (None, backend.port) for backend in used)
     transports = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
-    tls, names = options.backend_tls, {_server_name(one, options) for one in used if _is_encrypted(one)}
+    tls = options.backend_tls
+    names = {_server_name(one, options) for one in used if _is_encrypted(one)}
     for one in sorted(names):
-        transports[f"tls {one}"] = _tls_for_requests(one, tls, files, authorities, is_h2=options.http2)
+        transports[f"tls {one}"] = _tls_for_requests(one, tls, files, ca_bundle, is_h2=options.http2)
     health_check = _health_check(check, is_h2=options.http2 and is_traffic_port)
     if check.type not in ("tls", "https"):
         if not is_traffic_port:
@@ -120,7 +123,7 @@ def _protocol(options: EnvoyOptions) -> Resource:
     version: Resource = {"http_protocol_options": {"enable_trailers": True}}
     if options.http2:
         version = {"http2_protocol_options": {}}
-    common: Resource = {"idle_timeout": span(_IDLE_SECONDS), "max_headers_count": MOST_FIELDS}
+    common: Resource = {"idle_timeout": span(_IDLE_SECONDS), "max_headers_count": MAX_HEADERS}
     if options.max_header_kib > _RESPONSE_HEADER_KIB:
         common["max_response_headers_kb"] = options.max_header_kib
     if not options.reuse_connections:
@@ -156,17 +159,17 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
 
 
 def _tls_for_requests(
-    name: str, tls: BackendTls, files: Mapping[Path, bytes], authorities: str, *, is_h2: bool
+    name: str, tls: BackendTls, files: Mapping[Path, bytes], ca_bundle: str, *, is_h2: bool
 ) -> Resource:
-    """Return the transport to a backend whose certificate has to bear `name`.
+    """Return the transport to a backend whose certificate has to contain `name`.
 
-    :param authorities: the file of the authorities that this machine trusts.
+    :param ca_bundle: the file of the CAs that this machine trusts.
     """
     validation: Resource = {}
     if tls.verify:
         matcher = {"san_type": "IP_ADDRESS" if _is_address(name) else "DNS", "matcher": {"exact": name}}
         validation = {
-            "trusted_ca": {"filename": authorities} if tls.ca_file is None else inline(files[tls.ca_file]),
+            "trusted_ca": {"filename": ca_bundle} if tls.ca_file is None else inline(files[tls.ca_file]),
             "match_typed_subject_alt_names": [matcher],
         }
     return _transport(name, tls, files, validation, is_h2=is_h2)
@@ -175,7 +178,7 @@ def _tls_for_requests(
 def _tls_for_checks(
     name: str, tls: BackendTls, files: Mapping[Path, bytes], check: BackendCheck, *, is_h2: bool
 ) -> Resource:
-    """Return the transport of a check that asks for the server `name` ("": none), and has authorities of its own."""
+    """Return the transport of a check that asks for the server `name` ("": none), and has CAs of its own."""
     validation = {} if check.ca_file is None else {"trusted_ca": inline(files[check.ca_file])}
     return _transport(name, tls, files, validation, is_h2=is_h2)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
-from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, typed
+from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, typed
 from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def quic_listener(
     The listener is bound before its address is on this machine; until then no packet reaches it.
     """
     assert options.tls is not None  # `EnvoyOptions` checks that
-    place = {"protocol": "UDP", "address": address or "::", "port_value": port, "ipv4_compat": not address}
+    endpoint = {"protocol": "UDP", "address": address or "::", "port_value": port, "ipv4_compat": not address}
     encryption = extension(
         "quic",
         "transport_sockets.quic.v3.QuicDownstreamTransport",
@@ -80,7 +80,7 @@ def quic_listener(
     return typed(
         "config.listener.v3.Listener",
         name=name,
-        address={"socket_address": place},
+        address={"socket_address": endpoint},
         freebind=True,
         udp_listener_config={"quic_options": {}},
         filter_chains=[{"filters": [manager], "transport_socket": encryption}],
@@ -90,8 +90,8 @@ def quic_listener(
 def _match_all_but(words: Sequence[str]) -> list[Resource]:
     """Return matchers for every text that is none of `words`, in any case.
 
-    Envoy's regular expressions have no negation and must be short. So there is one for each beginning of a word: it
-    matches the texts that part from all words after that beginning.
+    Envoy's regular expressions have no negation and must be short. So there is one expression for each prefix of a
+    word. It matches the texts that differ from all words right after that prefix.
     """
     words = [it.lower() for it in words]
     patterns: list[str] = []
@@ -113,7 +113,7 @@ def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted:
         normalize_path=False,
         max_request_headers_kb=options.max_header_kib,
         request_headers_timeout="10s",
-        common_http_protocol_options={"idle_timeout": "60s", "max_headers_count": MOST_FIELDS},
+        common_http_protocol_options={"idle_timeout": "60s", "max_headers_count": MAX_HEADERS},
         upgrade_configs=[{"upgrade_type": protocol} for protocol in _UPGRADES],
         early_header_mutation_extensions=[mark_requests(name, is_trusted=is_trusted)],
         rds=find_routes(log.parent),

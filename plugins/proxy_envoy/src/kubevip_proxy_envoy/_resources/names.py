@@ -8,7 +8,7 @@ from typing import Any
 Resource = dict[str, Any]
 
 #: Header fields of one message. Envoy's default of 100 is less than `proxy: http` passes.
-MOST_FIELDS = 1024
+MAX_HEADERS = 1024
 
 
 def typed(kind: str, **fields: Any) -> Resource:

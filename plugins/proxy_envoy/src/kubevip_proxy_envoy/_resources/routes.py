@@ -1,7 +1,7 @@
-"""Envoy's routes: the keys that apply to each request. Envoy takes new routes on its open connections, too.
+"""Envoy's routes, which hold the settings that apply per request. New routes also apply to open connections.
 
-All listeners share one table, because Envoy spends an inotify instance on each file that it watches, and a user has
-128. A listener marks its requests by a field, and the routes of its load balancer match that mark.
+All listeners share one route table, because Envoy uses an inotify instance for each watched file, and a user has only
+128. A listener marks its requests with a header, and the routes of its load balancer match that header.
 """
 
 from __future__ import annotations
@@ -21,29 +21,30 @@ ROUTES_FILE = "routes.json"
 #: The name of the filter that gives a client backend connections of its own.
 OWN_CONNECTIONS = "own-connections"
 
-_TABLE, _MARK = "kubevip", "x-kubevip-listener"
+_TABLE = "kubevip"
+_MARK = "x-kubevip-listener"
 
 #: How long clients may remember that there is HTTP/3.
 _KNOWN_SECONDS = 86_400
 
-#: Requests that are tried elsewhere: no backend has seen them.
+#: The failures after which a request is retried on another backend, because no backend has seen the request.
 _RETRY_ON = "connect-failure,refused-stream,reset-before-request"
 
-#: The fields that give backends the client's address and host. They replace the client's own, unless it is a trusted
-#: proxy.
+#: The headers that tell backends the client's address and host. They replace the client's own headers, unless it is a
+#: trusted proxy.
 _HOP = {
     "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "x-forwarded-host": "%REQ(:AUTHORITY)%",
 }
 _FORGED = ["forwarded", "x-forwarded-port", *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto"))]
 
-#: Credentials that count for a whole connection: NTLM and Negotiate (RFC 4559 6).
-_SIGNS_IN = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
+#: Credentials that authenticate a whole connection: NTLM and Negotiate (RFC 4559 6).
+_CONNECTION_AUTH = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
 
 
-def find_routes(folder: Path) -> Resource:
-    """Return the setting by which a listener follows the table in `folder`."""
-    source = {"path_config_source": {"path": str(folder / ROUTES_FILE)}, "resource_api_version": "V3"}
+def find_routes(directory: Path) -> Resource:
+    """Return the setting by which a listener follows the table in `directory`."""
+    source = {"path_config_source": {"path": str(directory / ROUTES_FILE)}, "resource_api_version": "V3"}
     return {"route_config_name": _TABLE, "config_source": source}
 
 
@@ -73,7 +74,7 @@ def routes(name: str, port: int, options: EnvoyOptions) -> list[Resource]:
         is_marked = {"name": _MARK, "string_match": {"exact": _mark_of(name, is_trusted)}}
         if not options.http2:
             enabled = {OWN_CONNECTIONS: typed("config.route.v3.FilterConfig", config={})}
-            match = {"prefix": "/", "headers": [is_marked, _SIGNS_IN]}
+            match = {"prefix": "/", "headers": [is_marked, _CONNECTION_AUTH]}
             made.append({**route, "match": match, "typed_per_filter_config": enabled})
         made.append({**route, "match": {"prefix": "/", "headers": [is_marked]}})
     return made

@@ -7,8 +7,8 @@ import re
 from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 
 #: Bytes of a chunk's first line, and of all trailer fields.
-MOST_CHUNK_LINE_BYTES = 1 << 10
-MOST_TRAILER_BYTES = 8 << 10
+MAX_CHUNK_LINE_BYTES = 1 << 10
+MAX_TRAILER_BYTES = 8 << 10
 
 _QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'  # RFC 9110 5.6.4
 
@@ -27,8 +27,8 @@ _is_forbidden = re.compile(
 class Chunks:
     """Follows a chunked body from chunk to chunk; the body is passed on as it comes.
 
-    Only checked bytes are passed on: the beginning of a line waits until its end is there. A line in an
-    unusual spelling is passed on as its size alone.
+    Only validated bytes are forwarded, so an incomplete line is held back until it ends. A chunk line with unusual
+    syntax is forwarded as just its size.
     """
 
     __slots__ = ("_is_behind_data", "_left", "is_complete")
@@ -39,16 +39,17 @@ class Chunks:
         self.is_complete = False
 
     def cut(self, data: bytes, *, is_payload: bool = False) -> tuple[bytes, bytes]:
-        """Return the part of `data` to pass on, and the rest, which is to be given again with the next bytes.
+        """Return the part of `data` to forward, and the rest, which the caller must pass again with the next bytes.
 
         When `is_complete`, the rest belongs to the next message instead.
 
-        :param is_payload: only the data of the chunks is passed on, for a client that knows no chunks.
+        :param is_payload: forward only the data of the chunks, for a client that does not support chunked encoding.
         :raises Refused: when a chunk is not well formed.
         """
         pieces: list[bytes] = []
         unchanged_from = 0
-        at, size = 0, len(data)
+        at = 0
+        size = len(data)
         while at < size:
             if self._left:
                 step = min(self._left, size - at)
@@ -66,7 +67,7 @@ class Chunks:
                 self._is_behind_data = False
                 at += 2
                 continue
-            line_end = data.find(b"\n", at, at + MOST_CHUNK_LINE_BYTES) + 1
+            line_end = data.find(b"\n", at, at + MAX_CHUNK_LINE_BYTES) + 1
             usual = _usual_line(data, at, line_end)
             if (line := usual or _legal_line(data, at, line_end)) is None:
                 _check_line(data, at)
@@ -93,7 +94,7 @@ class Chunks:
 def _check_line(data: bytes, at: int) -> None:
     """Refuse the line at `at` unless its end is still to come."""
     end = data.find(b"\n", at)
-    if end >= 0 or len(data) - at > MOST_CHUNK_LINE_BYTES:
+    if end >= 0 or len(data) - at > MAX_CHUNK_LINE_BYTES:
         raise Refused(400, "a chunk whose first line is not well formed")
 
 
@@ -101,9 +102,9 @@ def _end_of_trailers(data: bytes, start: int) -> int | None:
     """Return where the trailer section that begins at `start` ends; None while it is incomplete."""
     begin = start - 2  # with the CRLF of the line before, as fields have it
     end = data.find(b"\r\n\r\n", begin)
-    if end < 0 or end - begin > MOST_TRAILER_BYTES:
-        if len(data) - begin > MOST_TRAILER_BYTES:
-            raise Refused(431, f"trailer fields of more than {MOST_TRAILER_BYTES} bytes")
+    if end < 0 or end - begin > MAX_TRAILER_BYTES:
+        if len(data) - begin > MAX_TRAILER_BYTES:
+            raise Refused(431, f"trailer fields of more than {MAX_TRAILER_BYTES} bytes")
         return None
     section = data[begin : end + 4]
     if _trailers(section) is None or _is_forbidden(section):

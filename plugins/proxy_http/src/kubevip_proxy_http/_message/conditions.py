@@ -20,7 +20,7 @@ _AS_DOTS = bytes.maketrans(b":/?", b"...")
 
 
 class Condition:
-    """Holds if one of `texts` fits `part` of a request by `test`; see `kubevip_proxy_http._route_config.Condition`.
+    """Matches if any of `texts` passes `test` against `part` of a request; see `_route_config.Condition`.
 
     :param has_source: for the part "source": returns whether an address is in the networks of `texts`.
     """
@@ -37,7 +37,8 @@ class Condition:
         is_negated: bool = False,
         has_source: Callable[[str], bool] | None = None,
     ) -> None:
-        self.part, self._is_negated = part, is_negated
+        self.part = part
+        self._is_negated = is_negated
         encoded = [normalize_escapes(encode_path(it)) if part == "path" else it.encode() for it in texts]
         self._fits = _make_search(texts, ignores_case) if test == "matches" else _make_test(test, encoded, ignores_case)
         self._fits_loosely = self._fits
@@ -46,11 +47,12 @@ class Condition:
         self._has_source = has_source
         self._lines = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
         self.anchors = encoded if part == "path" and test in ("is", "begins") and not is_negated else None
-        """The texts with one of which each path that fits begins, in any case; None: any path may fit."""
+        """Prefixes, one of which every matching path begins with (ignoring case). None if any path may match."""
 
     def holds_for(self, text: bytes, *, is_loose: bool = False) -> bool:
         """Test a host or a path; `is_loose`: the path is spelt as lenient servers read it."""
-        return (self._fits_loosely if is_loose else self._fits)(text) != self._is_negated
+        fits = self._fits_loosely if is_loose else self._fits
+        return fits(text) != self._is_negated
 
     def holds(self, request: Request, source: str) -> bool:
         """Test any other part of a request that comes from the address `source`."""

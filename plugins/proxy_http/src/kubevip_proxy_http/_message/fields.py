@@ -1,4 +1,4 @@
-"""The fields of a head: their meaning for the message and the connection, and which of them are forwarded."""
+"""Parses the headers of an HTTP message: what they mean for framing and the connection, and which are forwarded."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
 #: Field lines of one request; more are refused. A response is limited by its size alone.
-MOST_FIELDS = 128
+MAX_HEADERS = 128
 
 _is_well_formed = re.compile(FIELDS).fullmatch
 
-#: The fields that concern a proxy: about this connection and no other (RFC 9110 7.6.1), about the length of the body,
-#: about where the request came from. CGI and WSGI read "_" as "-", so both spellings count.
+#: The headers that matter to a proxy: hop-by-hop headers (RFC 9110 7.6.1), body framing, and the request's origin. CGI
+#: and WSGI treat "_" as "-", so both spellings are matched.
 _notable = re.compile(
     rb"(?i)\r\n(connection|content-length|expect|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
     rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)"
@@ -27,7 +27,7 @@ _is_token = re.compile(TOKEN).fullmatch
 _is_length = re.compile(rb"[0-9]{1,18}").fullmatch
 _is_host = re.compile(rb"(?:[0-9A-Za-z._~%!$&'()*+,;=-]*|\[[0-9A-Fa-f:.]+\])(?::[0-9]{0,5})?").fullmatch
 
-#: Never to be removed because `Connection` names them: the message would mean something else without them.
+#: Headers that `Connection` must not name, because removing them would change the meaning of the message.
 _ESSENTIAL = frozenset((b"content-length", b"host", b"transfer-encoding", b"content-type", b"authorization", b"cookie"))
 _CONNECTION_OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
 
@@ -42,7 +42,7 @@ _HOPS = {
 
 
 class Fields:
-    """The parsed fields of a head. Never changed once it is made."""
+    """The parsed headers of a message. Treated as immutable after parsing."""
 
     __slots__ = (
         "connection",
@@ -54,11 +54,11 @@ class Fields:
         "forwarded_host",
         "forwarded_port",
         "forwarded_proto",
+        "has_connection_auth",
         "host",
         "is_chunked",
         "length",
         "lines",
-        "signs_in",
         "takes_trailers",
         "text",
         "upgrade",
@@ -66,45 +66,49 @@ class Fields:
 
     def __init__(self) -> None:
         self.text = b""
-        """The field lines that go on, each with the CRLF before it."""
+        """The header lines to forward, each preceded by CRLF."""
         self.lines = b""
-        """The field lines as they came."""
+        """The header lines as they were received."""
         self.length: int | None = None
         """The `Content-Length`."""
         self.is_chunked = False
         self.host: bytes | None = None
         self.connection: frozenset[bytes] = frozenset()
         """The options that `Connection` lists, in lower case."""
-        self.ends_1_0, self.ends_1_1 = True, False
+        self.ends_1_0 = True
+        self.ends_1_1 = False
         """Whether the connection ends with the message, in either version (RFC 9112 9.3)."""
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty unless `Connection` lists "upgrade"."""
         self.expects_continue = self.takes_trailers = False
-        self.signs_in = False
-        """Whether the head has credentials that count for the whole connection: NTLM or Negotiate (RFC 4559 6)."""
+        self.has_connection_auth = False
+        """Whether the message has credentials that authenticate the whole connection: NTLM or Negotiate (RFC 4559
+        6)."""
         self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_port = self.forwarded_proto = b""
         """The request's hops so far, as an earlier proxy or the client states it. None of it is in `text`."""
 
 
-def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
-    """Read field lines, each with the CRLF before it.
+def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
+    """Parse header lines, each of which is preceded by CRLF.
 
     :raises Refused: when a field is invalid or ambiguous.
     """
     if _is_well_formed(lines) is None:
         raise Refused(400, _fault(lines))
-    if lines.count(b"\r\n") > most_fields:
-        raise Refused(431, f"more than {most_fields} header fields")
+    if lines.count(b"\r\n") > max_headers:
+        raise Refused(431, f"more than {max_headers} header fields")
     fields = Fields()
     fields.lines = lines
     cuts: list[tuple[int, int]] = []
     options: list[bytes] = []
     upgrade = te = b""
     for found in _notable(lines):
-        name, value = found[1].lower(), found[2]
+        name = found[1].lower()
+        value = found[2]
         if (trimmed := value.rstrip(b" \t")) != value:
             value = trimmed
-            if name in _ESSENTIAL:  # the blanks are no part of it (RFC 9110 5.5), but not every recipient knows that
+            # Trailing whitespace is not part of the value (RFC 9110 5.5), but not every recipient knows that.
+            if name in _ESSENTIAL:
                 cuts.append((found.start(2) + len(value), found.end()))
         if name == b"host":
             if fields.host is not None or _is_host(value) is None:
@@ -121,7 +125,7 @@ def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
                 raise Refused(501, "a Transfer-Encoding other than chunked")
             fields.is_chunked = True
         elif name in (b"authorization", b"proxy-authorization"):
-            fields.signs_in = True
+            fields.has_connection_auth = True
         else:
             cuts.append(found.span())
             if name == b"connection":
@@ -139,14 +143,15 @@ def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
         fields.connection = frozenset(options)
         fields.upgrade = upgrade if b"upgrade" in fields.connection else b""
         fields.takes_trailers = te == b"trailers"
-        fields.ends_1_0, fields.ends_1_1 = b"keep-alive" not in fields.connection, b"close" in fields.connection
+        fields.ends_1_0 = b"keep-alive" not in fields.connection
+        fields.ends_1_1 = b"close" in fields.connection
         if not fields.connection <= _CONNECTION_OPTIONS:
             fields.text = _without_named(fields.text, fields.connection - _CONNECTION_OPTIONS)
     return fields
 
 
 def _listed(before: bytes, value: bytes) -> bytes:
-    """Return the value of a field that has come once more (RFC 9110 5.3)."""
+    """Append the value of a repeated header to its earlier values (RFC 9110 5.3)."""
     return before + b", " + value if before else value
 
 
@@ -154,7 +159,7 @@ def _tokens(value: bytes) -> Iterator[bytes]:
     for token in value.lower().split(b","):
         if token := token.strip(b" \t"):
             if _is_token(token) is None:
-                raise Refused(400, "Connection lists what is no name")
+                raise Refused(400, "Connection lists an invalid header name")
             yield token
 
 
@@ -171,19 +176,19 @@ def _without(lines: bytes, cuts: list[tuple[int, int]]) -> bytes:
 
 
 def without_fields(lines: bytes, names: Collection[bytes]) -> bytes:
-    """Return field lines without the fields of `names`, which are in lower case."""
+    """Return the header lines without the headers in `names`, which are in lower case."""
     return b"\r\n".join(line for line in lines.split(b"\r\n") if line.partition(b":")[0].lower() not in names)
 
 
 def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
-    """Leave out the fields that `Connection` names: they are for this connection only."""
+    """Remove the headers that `Connection` names, because they apply only to this connection."""
     if needed := names & _ESSENTIAL:
         raise Refused(400, f"Connection names {min(needed).decode()}, which the message needs")
     return without_fields(lines, names)
 
 
 def _fault(lines: bytes) -> str:
-    """Describe the fault of field lines that are not well formed."""
+    """Describe what is wrong with malformed header lines."""
     for line in lines.split(b"\r\n")[1:]:
         if _is_well_formed(b"\r\n" + line) is None:
             if line[:1] in (b" ", b"\t"):
@@ -198,9 +203,9 @@ def _fault(lines: bytes) -> str:
 
 
 class FieldEdits:
-    """Replaces the fields of `values`, leaves out those of `removed`, and adds those of `added`; `then` follows.
+    """Edits headers: sets those in `values`, drops those in `removed`, adds those in `added`, then applies `then`.
 
-    Case does not count in a name, and "_" counts as "-": CGI and WSGI read both spellings as one field.
+    Names are matched ignoring case, and "_" matches "-", because CGI and WSGI treat both spellings as one header.
 
     :param of_client: the names of fields that are set to the client's address.
     :param ends_connection: a request gets `Connection: close`.
@@ -219,7 +224,8 @@ class FieldEdits:
         ends_connection: bool = False,
     ) -> None:
         names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed, *of_client))
-        self._old, self._then = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode()), then
+        self._old = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode())
+        self._then = then
         self._added = "".join(f"\r\n{name}: {it}" for name, it in (*values.items(), *(added or {}).items())).encode()
         self._of_client = [f"\r\n{name}: ".encode() for name in of_client]
         self.ends_connection = ends_connection

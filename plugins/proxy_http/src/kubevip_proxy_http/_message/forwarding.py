@@ -1,4 +1,4 @@
-"""The heads of forwarded requests and responses: their own fields, and those of this connection and this proxy."""
+"""Builds the header sections of forwarded requests and responses, and adds the headers of this proxy."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ _PHRASES = {
 
 
 class Forwarding:
-    """Adds the fields that give backends the client's address, host and scheme.
+    """Adds the headers that tell backends the client's address, host and scheme.
 
-    The request's own fields of that kind are believed only from a trusted proxy; else they are replaced, because any
-    client can write them.
+    Such headers in the request are kept only if it comes from a trusted proxy. Otherwise they are replaced, because any
+    client can forge them.
 
     :param host: the client's address.
     :param trusts: returns whether an address is that of a trusted proxy; None: no proxy is trusted.
@@ -64,34 +64,42 @@ class Forwarding:
         has_ids: bool = False,
         edits: FieldEdits | None = None,
     ) -> None:
-        self._address, self._scheme = host, scheme
+        self._address = host
+        self._scheme = scheme
         self.fields: Fields | None = None
-        """The fields of the last request: most clients send the same ones again and again."""
+        """The headers of the last request. They are cached because most clients repeat the same headers."""
         self._passed = b""  # their forwarded form
         self.host = b""
         """The host that the last request is for."""
         self.source = host
-        """Where the last request came from, which is not the client's address if that is a trusted proxy."""
+        """The original client of the last request. It differs from the peer's address if the peer is a trusted
+        proxy."""
         self.request_id = b""
         """The id of the last request; empty: it has none."""
         self.configure(trusts, has_ids, edits)
 
     def configure(self, trusts: Callable[[str], bool] | None, has_ids: bool, edits: FieldEdits | None) -> None:
         """Forward the next request by these settings; see the class."""
-        self._trusts, self._has_ids, self.edits = trusts, has_ids, edits
+        self._trusts = trusts
+        self._has_ids = has_ids
+        self.edits = edits
         self._is_trusted = trusts is not None and trusts(self._address)
         self.fields = None  # so `set_fields` is called again
 
     def use_edits(self, edits: FieldEdits | None) -> None:
         """Apply other edits, from the current request on: those of its route."""
         assert self.fields is not None
-        request_id, self.edits = self.request_id, edits
+        request_id = self.request_id
+        self.edits = edits
         self.set_fields(self.fields, self.host)
         self.request_id = request_id
 
     def set_fields(self, fields: Fields, host: bytes) -> None:
         """Prepare to pass on requests that have `fields` and are for `host`."""
-        self.fields, self.host, self.source, self.request_id = fields, host, self._address, b""
+        self.fields = fields
+        self.host = host
+        self.source = self._address
+        self.request_id = b""
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
         if fields.host is None:  # HTTP/1.0 needs none, but it goes on as HTTP/1.1
             lines = b"\r\nHost: " + host + lines
@@ -106,7 +114,7 @@ class Forwarding:
             lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
         if self.edits is not None:
             lines = self.edits.apply(lines, self.source)
-            if self.edits.ends_connection and not upgrade_of(fields) and not fields.signs_in:
+            if self.edits.ends_connection and not upgrade_of(fields) and not fields.has_connection_auth:
                 lines += b"\r\nConnection: close"
         if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
@@ -123,7 +131,9 @@ class Forwarding:
 
     def forget_request(self) -> None:
         """Forget the source and the id of the last request: the next one could not be read."""
-        self.fields, self.source, self.request_id = None, self._address, b""
+        self.fields = None
+        self.source = self._address
+        self.request_id = b""
 
     def set_id(self, new_id: bytes) -> None:
         """Give the request its own id if it comes from a trusted proxy, else `new_id`."""
@@ -145,7 +155,7 @@ class Forwarding:
         return fields.forwarded_proto.lower().startswith(b"https") or b"proto=https" in fields.forwarded.lower()
 
     def _client_of(self, fields: Fields) -> str:
-        """Return the client of a trusted proxy's request: the last hop on its way that is no trusted proxy."""
+        """Return the original client of a trusted proxy's request: the last hop that is not a trusted proxy."""
         assert self._trusts is not None
         address = self._address
         for hop in reversed(fields.forwarded_for.split(b",")):
@@ -173,7 +183,7 @@ def with_path(message: bytes, path: bytes) -> bytes:
 def upgrade_of(fields: Fields) -> bytes:
     """Return the protocol that a request asks to change to, if that is allowed.
 
-    HTTP/2 without TLS ("h2c") is not allowed: requests in it would pass unseen.
+    An upgrade to HTTP/2 without TLS ("h2c") is not allowed, because its requests would bypass the proxy's checks.
     """
     return b"" if b"h2c" in fields.upgrade.lower() else fields.upgrade
 
@@ -193,7 +203,8 @@ def head_of(
     :param is_for_1_0: the client speaks HTTP/1.0, which has no chunks and ends connections by default.
     :param extra: further field lines, each with the CRLF before it.
     """
-    line, text = response.line, response.fields.text
+    line = response.line
+    text = response.fields.text
     if edits is not None:
         text = edits.apply(text)
     if response.is_1_0:

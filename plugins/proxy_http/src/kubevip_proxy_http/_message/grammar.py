@@ -1,8 +1,8 @@
 """The grammar of messages, and the error for a message that is refused.
 
-RFC 9110 and 9112 decide what is legal. Requests are smuggled in messages that mean one thing here and another behind
-the proxy. So ambiguous framing is refused, and legal but unusual framing is passed on in its usual spelling.
-`tests/plugins/proxy_http/test_differential.py` checks that llhttp (Node.js) and h11 read the result the same way.
+RFC 9110 and 9112 define what is legal. Request smuggling relies on messages that the proxy and the backend parse
+differently. So ambiguous framing is rejected, and legal but unusual framing is normalized before it is forwarded.
+`tests/plugins/proxy_http/test_differential.py` checks that llhttp (Node.js) and h11 parse the result the same way.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ IDEMPOTENT = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"
 
 
 class Refused(Exception):
-    """A message that is not passed on: the status for the client, and the reason for people.
+    """A message is not forwarded. Holds the status for the client, and a human-readable reason.
 
     :param location: where the client has to ask instead, if the status is a redirection.
     :param page: the type and the body of the answer; None: they are made of the status and the reason.
@@ -29,4 +29,7 @@ class Refused(Exception):
         self, status: int, reason: str, location: bytes = b"", page: tuple[bytes, bytes] | None = None
     ) -> None:
         super().__init__(reason)
-        self.status, self.reason, self.location, self.page = status, reason, location, page
+        self.status = status
+        self.reason = reason
+        self.location = location
+        self.page = page

@@ -1,4 +1,4 @@
-"""Heads of requests and responses: the first line, and the fields."""
+"""Parses the head of a request or response, which is its first line and its headers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kubevip_proxy_http._message.fields import Fields, read_fields, without_fiel
 from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused
 
 #: The default limit of the first line and the headers together, in bytes.
-MOST_HEAD_BYTES = 32 << 10
+MAX_HEAD_BYTES = 32 << 10
 
 _request_line = re.compile(rb"(?!CONNECT )(" + TOKEN + rb") ([!-~]+) HTTP/1\.([0-9])(?=\r\n)").match
 _status_line = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: " + VALUE + rb")?(?=\r\n)").match
@@ -29,7 +29,11 @@ class Request:
     __slots__ = ("fields", "is_1_0", "is_last", "method", "size", "target")
 
     def __init__(self, method: bytes, target: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
-        self.method, self.target, self.fields, self.size, self.is_1_0 = method, target, fields, size, is_1_0
+        self.method = method
+        self.target = target
+        self.fields = fields
+        self.size = size
+        self.is_1_0 = is_1_0
         self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
         """Whether the client wants no other request on this connection."""
 
@@ -40,7 +44,11 @@ class Response:
     __slots__ = ("fields", "is_1_0", "is_last", "line", "passed_by", "passed_on", "size", "status")
 
     def __init__(self, status: int, line: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
-        self.status, self.line, self.fields, self.size, self.is_1_0 = status, line, fields, size, is_1_0
+        self.status = status
+        self.line = line
+        self.fields = fields
+        self.size = size
+        self.is_1_0 = is_1_0
         self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
         """Whether the backend wants no other request on this connection."""
         self.passed_on = b""
@@ -50,12 +58,12 @@ class Response:
 
 
 class RequestReader:
-    """Reads the heads of one client's requests; fields that equal the previous request's cost only a comparison."""
+    """Parses the request heads of one client. Headers that equal those of the previous request are not parsed again."""
 
-    __slots__ = ("_checked", "_fields", "_lines", "_request", "most_bytes")
+    __slots__ = ("_checked", "_fields", "_lines", "_request", "max_bytes")
 
-    def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
-        self.most_bytes = most_bytes
+    def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
+        self.max_bytes = max_bytes
         self._checked = 0  # bytes of an incomplete head that were searched already
         self._lines: bytes | None = None
         self._fields = _NO_FIELDS
@@ -69,10 +77,10 @@ class RequestReader:
         :raises Refused: with the status for the client.
         """
         end = data.find(_END, self._checked)
-        if end < 0 or end > self.most_bytes:
+        if end < 0 or end > self.max_bytes:
             if data.startswith(b"\r\n"):
                 return None
-            _check_size(data, end, self.most_bytes)
+            _check_size(data, end, self.max_bytes)
             _check_beginning(data, self._checked)
             self._checked = max(0, len(data) - 3)
             return None
@@ -101,17 +109,19 @@ class RequestReader:
         if request is None or request.fields is not fields or request.is_1_0 is not is_1_0:
             request = self._request = Request(method, target, fields, end + 4, is_1_0)
         else:
-            request.method, request.target, request.size = method, target, end + 4
+            request.method = method
+            request.target = target
+            request.size = end + 4
         return request
 
 
 class ResponseReader:
-    """Reads the heads of one backend's responses; a head that equals the previous one costs only a comparison."""
+    """Parses the response heads of one backend. A head that equals the previous one is not parsed again."""
 
-    __slots__ = ("_checked", "_head", "_most_bytes", "_response")
+    __slots__ = ("_checked", "_head", "_max_bytes", "_response")
 
-    def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
-        self._most_bytes = most_bytes
+    def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
+        self._max_bytes = max_bytes
         self._checked = 0  # as in `RequestReader`
         self._head: bytes | None = None
         self._response: Response | None = None
@@ -122,9 +132,9 @@ class ResponseReader:
         :raises Refused: with the status for the client.
         """
         end = data.find(_END, self._checked)
-        if end < 0 or end > self._most_bytes:
-            if max(end, len(data)) > self._most_bytes:
-                raise Refused(502, f"the backend's header is longer than {self._most_bytes} bytes")
+        if end < 0 or end > self._max_bytes:
+            if max(end, len(data)) > self._max_bytes:
+                raise Refused(502, f"the backend's header is longer than {self._max_bytes} bytes")
             if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data, self._checked):
                 raise Refused(502, "the backend's answer is not HTTP/1.1")
             self._checked = max(0, len(data) - 3)
@@ -142,7 +152,7 @@ def _read_response(data: bytes, end: int) -> Response:
     if line is None:
         raise Refused(502, "the backend's answer is not HTTP/1.1")
     try:
-        fields = read_fields(data[line.end() : end], MOST_HEAD_BYTES)
+        fields = read_fields(data[line.end() : end], MAX_HEAD_BYTES)
     except Refused as error:
         raise Refused(502, f"the backend's answer has {error.reason}") from None
     minor, status = line.groups()
@@ -160,20 +170,21 @@ def _remove_framing(response: Response) -> None:
     if response.status == 304 and not fields.is_chunked:
         return  # the length of the client's cached copy (RFC 9110 8.6)
     fields.text = without_fields(fields.text, (b"content-length", b"transfer-encoding"))
-    fields.length, fields.is_chunked = None, False
-    response.is_last = True  # if the backend does send that body, it must not pass for the next response
+    fields.length = None
+    fields.is_chunked = False
+    response.is_last = True  # if the backend does send that body, it must not be read as the next response
 
 
-def _check_size(data: bytes, end: int, most_bytes: int) -> None:
+def _check_size(data: bytes, end: int, max_bytes: int) -> None:
     """Refuse a head that is too long, however much of it has come."""
-    if len(data) > most_bytes and data.find(b"\n", 0, most_bytes + 2) < 0:
-        raise Refused(414, f"a request line of more than {most_bytes} bytes")
-    if (len(data) if end < 0 else end) > most_bytes:
-        raise Refused(431, f"a header of more than {most_bytes} bytes")
+    if len(data) > max_bytes and data.find(b"\n", 0, max_bytes + 2) < 0:
+        raise Refused(414, f"a request line of more than {max_bytes} bytes")
+    if (len(data) if end < 0 else end) > max_bytes:
+        raise Refused(431, f"a header of more than {max_bytes} bytes")
 
 
 def _check_beginning(data: bytes, start: int) -> None:
-    """Refuse bytes that can become no request: else the client would wait for an answer until the timeout."""
+    """Reject bytes that cannot start a request. Otherwise the client would wait for a response until the timeout."""
     if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
     if not _is_beginning(data):
@@ -189,7 +200,7 @@ def _wrong_line(data: bytes) -> Refused:
 
 
 def _origin_form(method: bytes, target: bytes, fields: Fields, lines: bytes) -> tuple[bytes, Fields]:
-    """Return a target that does not begin with "/" as backends expect it, and the fields that go with it.
+    """Convert a target that does not begin with "/" to origin form. Return it with the matching headers.
 
     The host of a URL takes the place of `Host` (RFC 9112 3.2.2).
     """

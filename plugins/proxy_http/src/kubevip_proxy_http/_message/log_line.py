@@ -32,15 +32,21 @@ class Entry:
     def __init__(
         self, request: Request, client: str, backend: str, status: int, size: int, seconds: float, request_id: bytes
     ) -> None:
-        self.request, self.client, self.backend, self.status = request, client, backend, status
-        self.size, self.seconds, self.request_id = size, seconds, request_id
+        self.request = request
+        self.client = client
+        self.backend = backend
+        self.status = status
+        self.size = size
+        self.seconds = seconds
+        self.request_id = request_id
 
 
 def combined_line(entry: Entry, date: str) -> str:
     """Return a line in the format "combined" of Apache and nginx; `date` as "10/Oct/2026:13:55:36 +0000"."""
     noted = _notes(entry.request)
     line = f"{_text(entry.request.method)} {_text(entry.request.target)} HTTP/1.{0 if entry.request.is_1_0 else 1}"
-    referer, agent = noted.get("referer", "-"), noted.get("user-agent", "-")
+    referer = noted.get("referer", "-")
+    agent = noted.get("user-agent", "-")
     client = _text(entry.client.encode("latin-1")).replace(" ", "\\x20")  # a trusted proxy may have written it
     return f'{client} - - [{date}] "{line}" {entry.status} {entry.size} "{referer}" "{agent}"\n'
 

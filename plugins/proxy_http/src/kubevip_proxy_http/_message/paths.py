@@ -1,4 +1,4 @@
-"""The spellings of a path: the one that RFC 3986 calls normal, and the one that lenient servers read."""
+"""Normalizes paths, both as RFC 3986 defines it and as lenient servers interpret them."""
 
 from __future__ import annotations
 

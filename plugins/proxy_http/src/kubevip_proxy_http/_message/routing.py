@@ -1,7 +1,7 @@
-"""Decides where a request goes: to some of the backends, to HTTPS, to an answer of the proxy's own, or nowhere.
+"""Routes a request: to a set of backends, to an HTTPS redirect, or to a response from the proxy itself.
 
-One route takes a request, but every route that fits it guards it. A request is tested only against the routes of its
-host that its path can fit, so a hundred routes cost little more than one.
+One route serves a request, but the `sourceRanges` of every matching route apply to it. Routes are indexed by host and
+path prefix, so a hundred routes cost little more than one.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 _HTTPS_PORT = 443
 
-#: The hosts whose routes are remembered; clients can make up any number.
-MOST_HOSTS = 4096
+#: The maximum number of hosts whose routes are cached. A limit is needed because clients choose the host.
+MAX_HOSTS = 4096
 
 _location = re.compile(rb"(?i)(\r\nLocation:[ \t]*)(?:(https?://)([^/?#\r]*))?(/(?!/)[^?#\r]*)").sub
 
 
-class Answer(NamedTuple):
-    """The proxy's own answer; see `kubevip_proxy_http._route_config.Answer`."""
+class StaticResponse(NamedTuple):
+    """A response that the proxy sends itself; see `kubevip_proxy_http._route_config.StaticResponse`."""
 
     status: int
     text: str = ""
@@ -47,7 +47,8 @@ class Answer(NamedTuple):
 
     def for_request(self, host: bytes, target: bytes) -> Refused:
         """Return the answer to a request for `host` and `target`."""
-        location, target = (self.location or "").encode(), b"/" if target == b"*" else target
+        location = (self.location or "").encode()
+        target = b"/" if target == b"*" else target
         if self.scheme is not None:
             location = b"%b://%b%b" % (self.scheme.encode(), host, target)
         elif self.keep_path:  # "//" at the beginning would let the client choose the host
@@ -80,14 +81,14 @@ class Rewrite:
 
 
 class Route:
-    """A route: the requests to `host` ("*.example.org": below it; "": any) whose path is `path` or below.
+    """A route for requests to `host` ("*.example.org": its subdomains; "": any) whose path is `path` or below.
 
     :param backends: as "HOST:PORT"; none: the backends that no route names.
     :param prefix: takes the place of `path` in the request that the backend gets; None: the path stays.
     :param rewrites: change the path instead, one after the other.
     :param admits: returns whether a client's address may send these requests; None: all may.
     :param redirects: whether requests that did not come by HTTPS are redirected to it.
-    :param is_guard: the route takes no request, and only `admits` counts.
+    :param is_guard: the route serves no requests, and only restricts clients with `admits`.
     """
 
     __slots__ = (
@@ -119,22 +120,26 @@ class Route:
         admits: Callable[[str], bool] | None = None,
         redirects: bool = False,
         conditions: Sequence[Condition] = (),
-        answer: Answer | None = None,
+        answer: StaticResponse | None = None,
         is_guard: bool = False,
     ) -> None:
-        self.host, self.path = host.lower().removesuffix(".").encode(), normalize_escapes(encode_path(path.rstrip("/")))
+        self.host = host.lower().removesuffix(".").encode()
+        self.path = normalize_escapes(encode_path(path.rstrip("/")))
         self.loose_path = read_loosely(self.path)
         self.prefix = None if prefix is None else encode_path(prefix.rstrip("/"))
         self._rewrites = rewrites
         self.changes_path = prefix is not None or bool(rewrites)
-        self.backends, self.admits, self.redirects = frozenset(backends), admits, redirects
-        self.answer, self.is_guard = answer, is_guard
+        self.backends = frozenset(backends)
+        self.admits = admits
+        self.redirects = redirects
+        self.answer = answer
+        self.is_guard = is_guard
         self._of_host = [it for it in conditions if it.part == "host"]
         self._of_path = [it for it in conditions if it.part == "path"]
         self._of_others = [it for it in conditions if it.part not in ("host", "path")]
         anchors = next((it.anchors for it in self._of_path if it.anchors), [self.path])
         self.anchors = tuple(it.lower() for it in anchors)
-        """Each path that fits begins, in lower case, with one of these."""
+        """Lower-case prefixes for indexing: every path that matches the route begins with one of them."""
 
     def fits_host(self, host: bytes, name: bytes) -> bool:
         """Return whether the route is for a `Host`; `name` is that in lower case and without a port."""
@@ -142,7 +147,10 @@ class Route:
         return is_named and all(it.holds_for(host) for it in self._of_host)
 
     def fits(self, path: bytes, request: Request, source: str, is_loose: bool = False) -> bool:
-        """Return whether a request for its host fits; `is_loose`: its `path` is spelt as lenient servers read it."""
+        """Return whether a request for the route's host matches.
+
+        `is_loose`: `path` is normalized as by lenient servers.
+        """
         top = self.loose_path if is_loose else self.path
         if top and not (path == top or path.startswith(top + b"/")):  # `is_below`, without the time of a call
             return False
@@ -190,8 +198,12 @@ class _HostRoutes:
         self._sizes = sorted({*map(len, self._by_anchor)}, reverse=True)
 
     def candidates(self, path: bytes) -> Sequence[Route]:
-        """Return the routes that have an anchor with which `path` begins; the longest such anchor stands for them."""
-        path, by_anchor = path.lower(), self._by_anchor
+        """Return the routes that `path` may match.
+
+        The list is cached under the longest anchor that `path` begins with.
+        """
+        path = path.lower()
+        by_anchor = self._by_anchor
         for size in self._sizes:
             if (anchor := path[:size]) in by_anchor:
                 if not (routes := by_anchor[anchor]):
@@ -201,7 +213,7 @@ class _HostRoutes:
 
 
 class Routes:
-    """The routes of a load balancer, the most specific first: a host, then a domain, then any; the longest path.
+    """The routes of a load balancer, most specific first: exact host, wildcard, any host; then the longest path.
 
     :param admits: returns whether a client's address may send requests at all; None: all may.
     :param redirects: whether requests that take no route are sent to HTTPS, on `https_port`.
@@ -262,7 +274,8 @@ class Routes:
             route = self._first(routes.candidates(path), path, request, source)
             return route, route.rewrite(path) + mark + query if route.changes_path else request.target
         path = remove_dot_segments(path)
-        normal, loose = normalize_escapes(encode_path(path.decode("latin-1"))), read_loosely(path)
+        normal = normalize_escapes(encode_path(path.decode("latin-1")))
+        loose = read_loosely(path)
         resolved = remove_dot_segments(loose)
         route = self._first(routes.candidates(normal), normal, request, source)
         loose_route = self._first(routes.all, resolved, request, source, is_loose=True)
@@ -273,19 +286,20 @@ class Routes:
     def _of_host(self, host: bytes) -> _HostRoutes:
         name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
         routes = tuple(route for route in self._routes if route.fits_host(host, name))
-        if len(self._by_host) >= MOST_HOSTS:
-            self._by_host, self._by_routes = {}, {}
+        if len(self._by_host) >= MAX_HOSTS:
+            self._by_host = {}
+            self._by_routes = {}
         found = self._by_routes[routes] = self._by_routes.get(routes) or _HostRoutes(routes)
         if len(host) < 300:  # no name is longer (RFC 1035 2.3.4)
             self._by_host[host] = found
-        elif len(self._by_routes) > MOST_HOSTS:
+        elif len(self._by_routes) > MAX_HOSTS:
             self._by_routes = {}
         return found
 
     def _first(
         self, routes: Sequence[Route], path: bytes, request: Request, source: str, is_loose: bool = False
     ) -> Route:
-        """Return the first route that takes the request, after each that fits has admitted its client."""
+        """Return the first route that serves the request. Raise `Refused` if any matching route forbids the client."""
         first = None
         for route in routes:
             if (first is None or route.admits is not None) and route.fits(path, request, source, is_loose):
@@ -312,5 +326,10 @@ def _name_of(host: bytes) -> bytes:
 
 
 def _rank(route: Route) -> tuple[int, int, int]:
-    kind = 2 if not route.host else 1 if route.host[:1] == b"*" else 0
+    if not route.host:
+        kind = 2
+    elif route.host[:1] == b"*":
+        kind = 1
+    else:
+        kind = 0
     return kind, -len(route.host), -len(route.path)

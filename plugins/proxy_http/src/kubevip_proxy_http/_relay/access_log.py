@@ -27,8 +27,9 @@ _STREAMS = {
     "/proc/self/fd/2": 2,
 }
 
-#: The most that waits for the reader of such a stream, and the pause before the next try.
-MOST_UNREAD_BYTES, RETRY_SECONDS = 4 << 20, 0.01
+#: The maximum number of bytes buffered for a slow reader of such a stream, and the delay before the next write.
+MAX_UNREAD_BYTES = 4 << 20
+RETRY_SECONDS = 0.01
 
 
 class AccessLog:
@@ -38,19 +39,23 @@ class AccessLog:
     """
 
     def __init__(self, loop: Loop, file: str, kind: str) -> None:
-        self._loop, self._file, self._is_json = loop, file, kind == "json"
+        self._loop = loop
+        self._file = file
+        self._is_json = kind == "json"
         self.settings = file, kind
         self._unread = bytearray()
         self._lines: list[str] = []
         self._size = 0
         self._fd: int | None = None
-        self._second, self._date = -1, ""
+        self._second = -1
+        self._date = ""
         self.problem = ""
         """Why lines are lost."""
 
     def write(self, entry: Entry) -> None:
         """Add a line."""
-        line = (json_line if self._is_json else combined_line)(entry, self._now())
+        format_line = json_line if self._is_json else combined_line
+        line = format_line(entry, self._now())
         if not self._lines:
             self._loop.call_at(self._loop.now + FLUSH_SECONDS, self.flush)
         self._lines.append(line)
@@ -62,7 +67,8 @@ class AccessLog:
         second = int(time.time())  # noqa: TID251 -- for people
         if second != self._second:
             form = "%Y-%m-%dT%H:%M:%SZ" if self._is_json else "%d/%b/%Y:%H:%M:%S +0000"
-            self._second, self._date = second, time.strftime(form, time.gmtime(second))
+            self._date = time.strftime(form, time.gmtime(second))
+            self._second = second
         return self._date
 
     def flush(self) -> None:
@@ -85,7 +91,7 @@ class AccessLog:
         self.problem = f"accessLog: {self._file} cannot be written ({reason}): lines are lost"
 
     def _queue(self, data: bytes) -> None:
-        if len(self._unread) > MOST_UNREAD_BYTES:
+        if len(self._unread) > MAX_UNREAD_BYTES:
             self._note_loss("its reader is too slow")
             return
         is_waiting = bool(self._unread)
@@ -99,7 +105,8 @@ class AccessLog:
         Other processes share the stream, so it stays blocking. A pipe that polls as writable takes PIPE_BUF bytes at
         once and in one piece (pipe(7)), so the lines of several workers do not mix.
         """
-        fd, unread = _STREAMS[self._file], self._unread
+        fd = _STREAMS[self._file]
+        unread = self._unread
         try:
             while unread and select.select((), (fd,), (), 0)[1]:
                 size = unread.rfind(b"\n", 0, select.PIPE_BUF) + 1 or select.PIPE_BUF

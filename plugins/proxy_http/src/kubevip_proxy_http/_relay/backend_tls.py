@@ -18,7 +18,9 @@ class BackendTls:
     """The TLS settings of a listener's backends. An edit that changes them, or their files, makes a new object."""
 
     def __init__(self, settings: HttpSettings) -> None:
-        self._default, self._of_routes, self._contents = settings.backend_tls, settings.route_tls, settings.pem
+        self._default = settings.backend_tls
+        self._of_routes = settings.route_tls
+        self._contents = settings.pem
         named = (files for it in (self._default, *self._of_routes.values()) for files in _files_of(it))
         self.basis = self._default, self._of_routes, {key_of(files): settings.pem.get(key_of(files)) for files in named}
         """All that the settings consist of, for a comparison."""
@@ -49,5 +51,5 @@ class BackendTls:
 
 
 def _files_of(tls: Message) -> list[list[str]]:
-    authorities = [[tls["caFile"]]] if tls["caFile"] else []
-    return [*authorities, tls["certificate"]] if tls["certificate"] else authorities
+    ca_bundle = [[tls["caFile"]]] if tls["caFile"] else []
+    return [*ca_bundle, tls["certificate"]] if tls["certificate"] else ca_bundle

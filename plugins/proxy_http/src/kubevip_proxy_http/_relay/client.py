@@ -39,12 +39,12 @@ class Client(Wire):
         "_has_next",
         "_is_last",
         "_is_over",
+        "_last_error",
         "_listener",
         "_message",
         "_reader",
         "_tried",
         "_tunnel",
-        "_why",
         "began_at",
         "is_leaving",
         "is_repeatable",
@@ -60,26 +60,27 @@ class Client(Wire):
 
     def __init__(self, listener: HttpListener, sock: Socket, host: str) -> None:
         super().__init__(listener.resources, sock)
-        self._listener, options = listener, listener.options
-        self._reader = RequestReader(options.most_header_bytes)
+        self._listener = listener
+        options = listener.options
+        self._reader = RequestReader(options.max_header_bytes)
         scheme = b"http" if listener.certificates is None else b"https"
         host = host.removeprefix("::ffff:")
         self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.service.request_edits)
         self.service = options.service
         """The options of the route of the current request, or of the last one."""
         self.line = _NO_ROUTE
-        """The backends that the request's route names. Requests that may use the same backends wait together."""
+        """The backends of the request's route. This is also the key of the queue in which the request waits."""
         self.request: Request | None = None
         self._message = b""  # the head and the bytes received with it, as they are forwarded
         self.is_repeatable = False
         """Whether the request can be sent again: its method allows that, and `_message` has all of it."""
         self._tried: tuple[Target, ...] = ()
-        self._why = ""
+        self._last_error = ""
         self.server: Server | None = None
         """The backend connection that carries the request."""
         self.own_servers: dict[str, Server] | None = None
-        """The idle backend connections of a client that signed in, by backend. They count as that user's, so they serve
-        no other client and end with this one. None: it shares connections."""
+        """The idle backend connections of a client that authenticated with NTLM or Negotiate, by backend. They carry
+        that user's identity, so no other client may use them. None if the client shares connections."""
         self._tunnel: Tunnel | None = None
         self._has_next = False  # a pipelined request waits in `rest`; reading on would let that grow without bound
         self._is_last = False  # the connection ends with this response
@@ -92,7 +93,7 @@ class Client(Wire):
     # Requests
 
     def may_read(self) -> bool:
-        """Whether a request is due, or the backend has taken all bytes so far."""
+        """Return whether to read: the next request is expected, or the backend has accepted all bytes so far."""
         if self.request is None:
             return not (self.unsent or self._has_next) or self.is_leaving
         server = self.server
@@ -110,13 +111,18 @@ class Client(Wire):
         if request is None:
             self._wait_for_head(data)
             return
-        self.request, fields, listener = request, request.fields, self._listener
-        self.began_at, forwarding, options = self._resources.loop.now, self._forwarding, listener.options
+        listener = self._listener
+        self.request = request
+        fields = request.fields
+        self.began_at = self._resources.loop.now
+        forwarding = self._forwarding
+        options = listener.options
         if fields is not forwarding.fields:
             self._set_fields(fields)
         if options.has_ids:
             forwarding.set_id(os.urandom(16).hex().encode())
-        self.rest, body = b"", data[request.size :]
+        self.rest = b""
+        body = data[request.size :]
         if fields.is_chunked:
             self.expect_chunks()
             body = bytes(self.cut_body(body))
@@ -124,7 +130,8 @@ class Client(Wire):
             self.left = fields.length
             body = bytes(self.cut_body(body))
         elif body:
-            self.rest, body = body, b""
+            self.rest = body
+            body = b""
         self.is_repeatable = self.left == 0 and request.method in IDEMPOTENT
         self._is_last = request.is_last or listener.is_closing or not options.keeps_clients
         target = request.target
@@ -132,15 +139,18 @@ class Client(Wire):
             try:
                 route, target, own_answer = options.routes.direct(request, forwarding)
             except Refused as refusal:
-                route, own_answer = options.routes.default, refusal
-            self.line, self.service = route.backends, options.services[route]
+                route = options.routes.default
+                own_answer = refusal
+            self.line = route.backends
+            self.service = options.services[route]
             if own_answer is not None:
                 self.refuse(own_answer)
                 return
             if self.service.request_edits is not forwarding.edits:
                 forwarding.use_edits(self.service.request_edits)
         self._message = forwarding.pass_on(request.method, target, body)
-        self._tried, self._why = (), ""
+        self._tried = ()
+        self._last_error = ""
         listener.find_backend(self)
 
     @property
@@ -158,7 +168,7 @@ class Client(Wire):
         self.rest = data
 
     def _set_fields(self, fields: Fields) -> None:
-        if fields.signs_in and self.own_servers is None:
+        if fields.has_connection_auth and self.own_servers is None:
             self.own_servers = {}
         host = fields.host
         if host is None:  # it is for the address that the client connected to (RFC 9112 3.3)
@@ -170,11 +180,11 @@ class Client(Wire):
 
         :param why: the problem with the previous backend, if the client should learn it.
         """
-        self._why = why
+        self._last_error = why
         self._listener.find_backend(self)
 
     def seek(self) -> bool:
-        """Send the request to the next backend, or refuse it when there is none; False: all of them are busy."""
+        """Send the request to the next backend, or respond with an error if none is left. False means all are busy."""
         listener = self._listener
         while len(self._tried) < listener.options.tries:
             target = listener.choose(self, self._tried, self._forwarding.source)
@@ -194,17 +204,17 @@ class Client(Wire):
         elif not self._tried:
             self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
         else:
-            self.refuse(Refused(502, self._why or "no backend accepts connections"))
+            self.refuse(Refused(502, self._last_error or "no backend accepts connections"))
         return True
 
-    def turn_away(self, reason: str) -> None:
-        """Answer the client that no backend has room for its request."""
+    def reject(self, reason: str) -> None:
+        """Respond with 503, because no backend has room for the request."""
         self.refuse(Refused(503, reason))
 
     def may_repeat(self, server: Server) -> bool:
         """Whether the request can go to another backend, after `server` ended without an answer.
 
-        A backend may end a connection that was idle in the moment in which a request is sent on it.
+        A backend may close an idle connection just as a request is sent on it, so that does not count as a try.
         """
         return self.is_repeatable and (server.is_reused or len(self._tried) < self._listener.options.tries)
 
@@ -241,15 +251,16 @@ class Client(Wire):
 
     def head_for(self, response: Response) -> bytes:
         """Return the head of the response to the current request, as the client gets it."""
-        request, server = self.request, self.server
+        request = self.request
+        server = self.server
         assert request is not None
         assert server is not None
         fields = response.fields
         if fields.length is None and (request.is_1_0 or not fields.is_chunked):
             self._is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
         service = self.service
-        if service.tally is not None:
-            service.tally.count(response.status, self._resources.loop.now - self.began_at)
+        if service.response_counts is not None:
+            service.response_counts.count(response.status, self._resources.loop.now - self.began_at)
         extra = b"" if service.cookie is None else service.cookie.field_for(request, server.target.key)
         if self._forwarding.request_id:
             extra += b"\r\nX-Request-Id: " + self._forwarding.request_id
@@ -289,7 +300,9 @@ class Client(Wire):
         """Handle the next pipelined request."""
         if self.request is None and not self.is_closed and not self.unsent and not self.is_leaving:
             if self.rest:
-                data, self.rest, self._has_next = self.rest, b"", False
+                data = self.rest
+                self.rest = b""
+                self._has_next = False
                 try:
                     self.on_head(data)
                 except Refused as error:
@@ -298,27 +311,32 @@ class Client(Wire):
 
     def refuse(self, refusal: Refused) -> None:
         """Answer the request with the proxy's own response."""
-        request, listener, self.server = self.request, self._listener, None
+        request = self.request
+        listener = self._listener
+        self.server = None
         assert request is not None
         self._is_last = self._is_last or self.is_in_body or request.is_1_0
-        page, service = listener.options.error_pages.get(refusal.status), self.service
+        page = listener.options.error_pages.get(refusal.status)
+        service = self.service
         head, body = answer(refusal, service.response_edits, is_last=self._is_last, page=page)
         if request.method == b"HEAD":
             body = b""
-        listener.own_tally.count(refusal.status, listener.now - self.began_at)
-        if service.tally is not None:
-            service.tally.count(refusal.status, listener.now - self.began_at)
+        listener.own_counts.count(refusal.status, listener.now - self.began_at)
+        if service.response_counts is not None:
+            service.response_counts.count(refusal.status, listener.now - self.began_at)
         self.send(head + body)
         if not self.is_closed:
             self.on_answered(refusal.status, len(body), None)
 
     def _log_request(self, status: int, size: int, target: Target | None) -> None:
         """Write the request into the access log."""
-        log, request = self._listener.log, self.request
+        log = self._listener.log
+        request = self.request
         if log is not None and request is not None:
             seconds = self._listener.now - self.began_at
             backend = target.key if target is not None else ""
-            source, request_id = self._forwarding.source, self._forwarding.request_id
+            source = self._forwarding.source
+            request_id = self._forwarding.request_id
             log.write(Entry(request, source, backend, status, size, seconds, request_id))
 
     # Other protocols
@@ -328,7 +346,8 @@ class Client(Wire):
 
         `data` came behind the response.
         """
-        request, server = self.request, self.server
+        request = self.request
+        server = self.server
         assert request is not None
         assert server is not None
         if self.is_1_0 or self.is_in_body or not response.fields.upgrade or not upgrade_of(request.fields):
@@ -336,7 +355,7 @@ class Client(Wire):
             return
         self._log_request(response.status, 0, server.target)
         self.request = None
-        server.tally.count(response.status, self._listener.now - self.began_at)
+        server.response_counts.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
         head = head_of(response, self.service.response_edits, is_last=False)
         self._tunnel = Tunnel(self._listener, self, server, head + data, self.rest)
@@ -351,11 +370,15 @@ class Client(Wire):
         if not self.is_in_body and not self.has_more and not self.rest:
             self.close()
             return
-        self.left, self.chunks, self.rest = 0, None, b""
+        self.left = 0
+        self.chunks = None
+        self.rest = b""
         self._drop_pipe()
         self.since = self._listener.now
         if self.tls is not None:
-            self.sock, self.tls, self.has_more = self.tls.unwrap(), None, True
+            self.sock = self.tls.unwrap()
+            self.tls = None
+            self.has_more = True
         try:
             self.sock.shutdown(socket.SHUT_WR)
         except OSError:
@@ -367,10 +390,14 @@ class Client(Wire):
         """Answer a malformed request with its error, if no response has begun, and end the connection."""
         server = self.server
         if self.request is None:
-            self.request, self.began_at = unread_request(self.rest), self._listener.now
+            self.request = unread_request(self.rest)
+            self.began_at = self._listener.now
             self._forwarding.forget_request()
             self.service = self._listener.options.service
-        self.left, self.chunks, self.rest, self._is_last = 0, None, b"", True
+        self.left = 0
+        self.chunks = None
+        self.rest = b""
+        self._is_last = True
         if server is not None:
             has_begun = server.response is not None
             server.close()
@@ -381,7 +408,7 @@ class Client(Wire):
         self.refuse(error)
 
     def on_end(self) -> None:
-        """Note that the client sends no more; the answer to a whole request still goes to it."""
+        """Handle the client's half-close. The response to a complete request is still sent."""
         self.has_more = False
         if self.request is None or self.is_leaving:
             self.close()
@@ -404,7 +431,9 @@ class Client(Wire):
         self._is_over = True
         if self.request is not None:
             self._log_request(ABORTED, 0, self.target)
-        server, self.server, self.request = self.server, None, None
+        server = self.server
+        self.server = None
+        self.request = None
         if server is not None:
             server.close()
         if self.own_servers:
@@ -413,7 +442,8 @@ class Client(Wire):
 
     def _close_own_servers(self) -> None:
         while self.own_servers:
-            self.own_servers.popitem()[1].close()
+            _, server = self.own_servers.popitem()
+            server.close()
 
     # Calls from the listener
 
@@ -430,9 +460,10 @@ class Client(Wire):
         return self._tunnel is not None or (self.server is not None and self.server.is_up)
 
     def follow_options(self, service: Service) -> None:
-        """Treat the next request by the listener's new options, and the current one by `service`."""
-        options, self.service = self._listener.options, service
-        self._reader.most_bytes = options.most_header_bytes
+        """Apply the listener's new options to the next request, and `service` to the current request."""
+        options = self._listener.options
+        self.service = service
+        self._reader.max_bytes = options.max_header_bytes
         self._forwarding.configure(options.trusts, options.has_ids, options.service.request_edits)
         if self.request is None:
             self.line = _NO_ROUTE
@@ -461,12 +492,13 @@ class Client(Wire):
     def redirect(self) -> None:
         """Give up the backend that is tried, because it was removed, and try the next."""
         if self.server is not None:
-            server, self.server = self.server, None
+            server = self.server
+            self.server = None
             server.close()
             self.try_next()
 
-    def wind_up(self) -> None:
-        """End the connection with the response that is under way, or now."""
+    def close_when_idle(self) -> None:
+        """Close the connection after the current response, or now if it is idle."""
         self._is_last = True
         if self.request is None and not self.rest and self._tunnel is None:
             self._leave()

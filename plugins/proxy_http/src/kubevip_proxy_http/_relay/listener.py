@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._relay.access_log import AccessLog
 
 #: Connections to one backend that wait for the next request, and how long they may.
-MOST_IDLE = 256
+MAX_IDLE = 256
 IDLE_SECONDS = 60.0
 
-#: A backend may end an idle connection in the moment in which a request is sent on it. A request that cannot be
-#: repeated goes on a connection that was used this recently, which no server in use ends so soon, or on a new one.
+#: A backend may close an idle connection just as a request is sent on it. So a request that cannot be retried reuses a
+#: connection only if that was used within this time; no common server closes a connection that soon.
 FRESH_SECONDS = 1.0
 
-#: A backend that leaves so many requests in a row without a response is probed, by a request that every server answers.
-MOST_UNANSWERED = 3
+#: After this many requests in a row without a response, a backend is probed with a request that every server answers.
+MAX_UNANSWERED = 3
 _PROBE = {"type": "http", "method": "OPTIONS", "path": "*", "timeoutSeconds": 2.0}
 
 
@@ -48,10 +48,10 @@ class HttpListener(BalancedListener[HttpSettings]):
         self.backend_tls = BackendTls(settings)
         """A connection that began under other settings of TLS is not kept."""
         self._probes: dict[Target, Probe] = {}
-        self.own_tally = Tally(settings.latency_bounds)
-        """Counts the proxy's own answers, and those of backends that are gone."""
-        self._tallies: dict[str, Tally] = {}
-        self._route_tallies: dict[str, Tally] = {}
+        self.own_counts = Tally(settings.latency_bounds)
+        """Counts the proxy's own responses, and the responses of removed backends."""
+        self._response_counts: dict[str, Tally] = {}
+        self._route_counts: dict[str, Tally] = {}
         self.log: AccessLog | None = None
         self.routes_all_backends = _are_all_routed(targets, settings)
         """Whether each backend belongs to a route, so that none is left for other requests."""
@@ -69,14 +69,16 @@ class HttpListener(BalancedListener[HttpSettings]):
             from kubevip_dataplane.certificates import Certificates
 
             self.certificates = Certificates(settings.tls, settings.pem, self.certificates, is_http=True)
-        if (backend_tls := BackendTls(settings)).basis != self.backend_tls.basis:
+        backend_tls = BackendTls(settings)
+        if backend_tls.basis != self.backend_tls.basis:
             self.backend_tls = backend_tls
             for target in [it for it in self._idle if it.is_encrypted]:
                 self.close_idle(target)
-        known, self._route_tallies = self._route_tallies, {}
+        known = self._route_counts
+        self._route_counts = {}
         for service in settings.services.values() if len(settings.services) > 1 else ():
-            tally = known.get(service.name) or Tally(settings.latency_bounds)
-            service.tally = self._route_tallies.setdefault(service.name, tally)
+            response_counts = known.get(service.name) or Tally(settings.latency_bounds)
+            service.response_counts = self._route_counts.setdefault(service.name, response_counts)
         self._set_log(settings.access_log)
         super().set_options(settings)
         by_name = {service.name: service for service in settings.services.values()}
@@ -110,32 +112,34 @@ class HttpListener(BalancedListener[HttpSettings]):
 
         None when there is none to try; `BUSY` when all are at their limit.
         """
-        service, backends = client.service, self.backends
-        rather: Callable[[str], bool] | None = None
+        service = client.service
+        backends = self.backends
+        prefers: Callable[[str], bool] | None = None
         if client.own_servers:
-            rather = client.own_servers.__contains__
+            prefers = client.own_servers.__contains__
         elif service.cookie is not None and client.request is not None:
-            rather = service.cookie.read_backend(client.request)
+            prefers = service.cookie.read_backend(client.request)
         among = backends.of_route(client.line) if self.options.routed else None
         source = source if service.has_affinity else ""
-        return backends.choose(self._loop.now, tried, source, among, rather, service.is_least_first)
+        return backends.choose(self._loop.now, tried, source, among, prefers, service.is_least_first)
 
-    def tally_of(self, target: Target) -> Tally:
-        """Return the tally of the responses of `target`."""
-        if target.key not in self._tallies:
-            self._tallies[target.key] = Tally(self.options.latency_bounds)
-        return self._tallies[target.key]
+    def counts_of(self, target: Target) -> Tally:
+        """Return the response counters of `target`."""
+        if target.key not in self._response_counts:
+            self._response_counts[target.key] = Tally(self.options.latency_bounds)
+        return self._response_counts[target.key]
 
     def note_unanswered(self, target: Target) -> None:
         """Note that `target` accepted a request and sent no response.
 
-        That may be the request's fault, so it takes no backend out: only a probe does, which no client can influence.
+        The request itself may be the cause, so this does not mark the backend down. Only a probe can do that, because
+        clients cannot influence a probe.
         """
         target.unanswered += 1
-        if target.unanswered < MOST_UNANSWERED or target in self._probes:
+        if target.unanswered < MAX_UNANSWERED or target in self._probes:
             return
 
-        def judge(reason: str | None) -> None:
+        def on_probe_done(reason: str | None) -> None:
             del self._probes[target]
             if probe.answer.startswith(b"HTTP/1."):
                 target.unanswered = 0
@@ -145,7 +149,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         settings = ProbeSettings(
             {**_PROBE, "backendTls": self.backend_tls.settings_of(target), "pem": self.options.pem}
         )
-        probe = self._probes[target] = Probe(self._loop, settings, target, judge)
+        probe = self._probes[target] = Probe(self._loop, settings, target, on_probe_done)
         probe.begin()
 
     # Connections to backends
@@ -192,7 +196,7 @@ class HttpListener(BalancedListener[HttpSettings]):
                 return
             idle = self._idle[server.target] = []
         server.idle_since = self._loop.now
-        if len(idle) < MOST_IDLE:
+        if len(idle) < MAX_IDLE:
             idle.append(server)
         else:
             server.close()
@@ -223,14 +227,17 @@ class HttpListener(BalancedListener[HttpSettings]):
                 server.close()
             if not idle:
                 del self._idle[target]
-        for key in self._tallies.keys() - self.backends.keys - self._leaving.keys():
-            self.own_tally.absorb(self._tallies.pop(key))
+        for key in self._response_counts.keys() - self.backends.keys - self._leaving.keys():
+            self.own_counts.absorb(self._response_counts.pop(key))
 
     def health(self) -> Message:
         """Return this listener's report for the control process."""
         health = super().health()
-        health["requests"] = {key: tally.wire() for key, tally in (("", self.own_tally), *self._tallies.items())}
-        health["routes"] = {name: tally.wire() for name, tally in self._route_tallies.items()}
+        health["requests"] = {
+            key: response_counts.wire()
+            for key, response_counts in (("", self.own_counts), *self._response_counts.items())
+        }
+        health["routes"] = {name: response_counts.wire() for name, response_counts in self._route_counts.items()}
         if self.log is not None and not health["problem"]:
             health["problem"] = self.log.problem
         return health

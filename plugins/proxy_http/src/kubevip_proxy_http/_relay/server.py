@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._relay.client import Client
     from kubevip_proxy_http._relay.listener import HttpListener
 
-#: The bytes that are read at once of a response that is expected to be short, so that most come as a whole. If the
-#: previous response was longer, only the head is read: the rest goes through a pipe, which is cheaper from here on.
+#: The read size for a response that is expected to be short, so that most responses need one read. If the previous
+#: response was longer than this, only the head is read, and the body is spliced, which is cheaper at that size.
 WHOLE_BYTES = 36 << 10
 
 _FAILED = select.EPOLLERR | select.EPOLLHUP
@@ -41,8 +41,8 @@ class Server(Wire):
         "is_reused",
         "is_up",
         "response",
+        "response_counts",
         "started_at",
-        "tally",
         "target",
     )
 
@@ -50,11 +50,9 @@ class Server(Wire):
         super().__init__(listener.resources, sock)
         self._listener = listener
         self.target = self.counted_for = target
-        self.tally = listener.tally_of(target)
-        self._reader, self.backend_tls = (
-            ResponseReader(listener.options.max_response_header_bytes),
-            listener.backend_tls,
-        )
+        self.response_counts = listener.counts_of(target)
+        self._reader = ResponseReader(listener.options.max_response_header_bytes)
+        self.backend_tls = listener.backend_tls
         self.client: Client | None = None
         self.response: Response | None = None
         """The head of the response whose body is coming."""
@@ -112,11 +110,11 @@ class Server(Wire):
             super().on_events(events)
 
     def on_no_encryption(self, reason: str) -> None:
-        """Give the backend up: its identity or its answers cannot be trusted."""
+        """Abandon the backend, because the TLS handshake with it failed."""
         why = "there is no TLS with the backend"
         if self.tls is not None and self.tls.is_unverified:
             why = "the backend's certificate cannot be verified"
-            reason += "; name its authority in backendTls.caFile, or do without with backendTls.verify: false"
+            reason += "; name its CA in backendTls.caFile, or skip the verification with backendTls.verify: false"
         self._listener.failed(self.target, reason, is_silent=False)
         self._give_up(why)
 
@@ -124,7 +122,7 @@ class Server(Wire):
         """Do nothing: the client is watched from the beginning."""
 
     def timed_out(self) -> None:
-        """Give the backend up, and let the client try the next."""
+        """Abandon the backend, which did not accept in time, and let the client try the next one."""
         seconds = round(self.deadline - self.started_at, 3)
         self._listener.failed(self.target, f"no answer within {seconds:g} s", is_silent=True)
         self._give_up()
@@ -164,10 +162,12 @@ class Server(Wire):
                 client.switch_protocol(response, data)
                 return
             client.on_interim(response)
-        self.response, fields, status = response, response.fields, response.status
+        self.response = response
+        fields = response.fields
+        status = response.status
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
-        self.tally.count(status, self._resources.loop.now - client.began_at)
+        self.response_counts.count(status, self._resources.loop.now - client.began_at)
         head = client.head_for(response)
         if client.is_without_body(status):
             self.rest = data
@@ -188,7 +188,8 @@ class Server(Wire):
 
     def on_body_end(self) -> None:
         """Detach the client, and keep the connection for the next request if it can be reused."""
-        client, response = self.client, self.response
+        client = self.client
+        response = self.response
         assert client is not None
         assert response is not None
         self.release()
@@ -239,19 +240,23 @@ class Server(Wire):
         self._fail("the backend ended the connection before it answered")
 
     def _count_unanswered(self) -> None:
-        """Report a new connection that brought no response to the listener. A backend is free to end an idle one."""
+        """Report to the listener that a new connection got no response.
+
+        A reused connection may be closed at any time.
+        """
         if self.client is not None and self.response is None and not self.is_reused:
             self._listener.note_unanswered(self.target)
 
     def _fail(self, reason: str) -> None:
-        client, response = self.client, self.response
+        client = self.client
+        response = self.response
         self.close()
         if client is None:
             return
         if response is None:
             client.refuse(Refused(502, reason))
         else:
-            client.reset()  # a part must not pass for the whole
+            client.reset()  # so that the client does not take a truncated response as complete
 
     def close(self) -> None:
         """Close the connection, and detach the client."""

@@ -11,8 +11,8 @@ from kubevip_dataplane.pem import PLAIN, key_of
 from kubevip_dataplane.worker import Settings, SourceRanges
 from kubevip_proxy_http._message.conditions import Condition
 from kubevip_proxy_http._message.fields import FieldEdits
-from kubevip_proxy_http._message.heads import MOST_HEAD_BYTES
-from kubevip_proxy_http._message.routing import Answer, Rewrite, Route, Routes
+from kubevip_proxy_http._message.heads import MAX_HEAD_BYTES
+from kubevip_proxy_http._message.routing import Rewrite, Route, Routes, StaticResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -25,13 +25,14 @@ _NO_EDITS: Message = {"set": {}, "remove": (), "add": {}, "clientAddress": ()}
 
 
 class AffinityCookie:
-    """A cookie called `name`, whose value stands for a backend and reveals nothing of it.
+    """The cookie `name` for sticky sessions. Its value is a hash that identifies a backend without revealing it.
 
     :param fallback: another cookie that counts while the client lacks this one.
     """
 
     def __init__(self, name: bytes, fallback: AffinityCookie | None = None) -> None:
-        self._name, self._fallback = name, fallback
+        self._name = name
+        self._fallback = fallback
         self._find = re.compile(rb"(?i:\r\ncookie:)[^\r\n]*?(?<=[ ;\t:])" + name + rb"=([0-9a-f]+)").search
 
     def read_backend(self, request: Request) -> Callable[[str], bool] | None:
@@ -54,7 +55,7 @@ def _token_of(key: str) -> bytes:
 
 
 class Service:
-    """The options by which the requests of one route are served; spans in seconds.
+    """The effective options for the requests of one route. Durations are in seconds.
 
     :param wire: the load balancer's options.
     :param own: the route's; None: this is for the requests that take no route.
@@ -68,20 +69,22 @@ class Service:
         "is_least_first",
         "name",
         "request_edits",
+        "response_counts",
         "response_edits",
         "response_seconds",
         "reuses_connections",
         "rewriting",
-        "tally",
     )
 
     def __init__(self, wire: Message, own: Message | None = None) -> None:
         own = own or {"name": "default", "own": {}, "requestHeaders": _NO_EDITS, "responseHeaders": _NO_EDITS}
         merged = wire | own["own"]
         self.name = str(own["name"])
-        self.connect_seconds, self.idle_seconds = float(merged["connectSeconds"]), float(merged["idleSeconds"])
+        self.connect_seconds = float(merged["connectSeconds"])
+        self.idle_seconds = float(merged["idleSeconds"])
         self.response_seconds = float(merged["responseSeconds"])
-        self.has_affinity, self.is_least_first = bool(merged["clientAffinity"]), merged["balance"] == "leastConnections"
+        self.has_affinity = bool(merged["clientAffinity"])
+        self.is_least_first = merged["balance"] == "leastConnections"
         self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
         self.request_edits = _edits(wire["requestHeaders"], then=_edits(own["requestHeaders"]))
         self.reuses_connections = bool(merged["reuseConnections"])
@@ -90,12 +93,12 @@ class Service:
         self.response_edits = _edits(own["responseHeaders"], then=_edits(wire["responseHeaders"]))
         self.rewriting: Route | None = None
         """The route, if it replaces a prefix."""
-        self.tally: Tally | None = None
+        self.response_counts: Tally | None = None
         """Counts the route's responses; None: the listener has no routes."""
 
 
 class HttpSettings(Settings):
-    """The options of one load balancer; spans in seconds."""
+    """The options of one load balancer. Durations are in seconds."""
 
     __slots__ = (
         "access_log",
@@ -106,8 +109,8 @@ class HttpSettings(Settings):
         "keep_alive_seconds",
         "keeps_clients",
         "latency_bounds",
+        "max_header_bytes",
         "max_response_header_bytes",
-        "most_header_bytes",
         "pem",
         "request_seconds",
         "route_tls",
@@ -125,8 +128,8 @@ class HttpSettings(Settings):
         self.keeps_clients = wire["keepAliveSeconds"] != 0
         """Whether a client may send more than one request on a connection."""
         self.keep_alive_seconds = float(wire["keepAliveSeconds"] or self.request_seconds)
-        self.most_header_bytes = int(wire["mostHeaderBytes"])
-        self.max_response_header_bytes = max(self.most_header_bytes, MOST_HEAD_BYTES)
+        self.max_header_bytes = int(wire["mostHeaderBytes"])
+        self.max_response_header_bytes = max(self.max_header_bytes, MAX_HEAD_BYTES)
         self.has_ids = bool(wire["requestId"])
         self.access_log: tuple[str, str] | None = wire["accessLog"]
         """File and format."""
@@ -182,7 +185,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
             admits=_members_of(own["sourceRanges"]),
             redirects=own["redirectToHttps"],
             conditions=[_read_condition(it) for it in own["when"]],
-            answer=None if own["answer"] is None else Answer(**own["answer"]),
+            answer=None if own["answer"] is None else StaticResponse(**own["answer"]),
             is_guard=own["isGuard"] and wire["isInWrittenOrder"],
         )
         service = Service(wire, own)
@@ -190,14 +193,16 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
         if not any(own["requestHeaders"].values()) and "reuseConnections" not in own["own"]:
             service.request_edits = default.request_edits  # the same object spares a client's requests a rewrite
         if default.cookie is not None and route.backends and "cookieAffinity" not in own["own"]:
-            # Each set of backends needs a cookie of its own, or a browser's requests to two routes undo each other's.
+            # Each set of backends needs its own cookie. Otherwise requests to two routes would overwrite each other's
+            # cookie.
             name = b"%b-%b" % (wire["cookieAffinity"].encode(), _token_of(service.name)[:6])
             service.cookie = cookies.setdefault(route.backends, AffinityCookie(name, default.cookie))
         yield route, service
 
 
 def _join_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
-    admits, redirects = _members_of(wire["requestSourceRanges"]), wire["redirectToHttps"]
+    admits = _members_of(wire["requestSourceRanges"])
+    redirects = wire["redirectToHttps"]
     if not routes and admits is None and not redirects:
         return None
     return Routes(

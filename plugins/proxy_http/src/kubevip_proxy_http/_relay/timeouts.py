@@ -1,4 +1,4 @@
-"""Ends the requests and waits of a client that have taken too long."""
+"""Applies the timeouts of an HTTP client connection."""
 
 from __future__ import annotations
 
@@ -10,21 +10,22 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._relay.client import Client
     from kubevip_proxy_http._relay.settings import HttpSettings
 
-#: How long a client may take to read its last response, while its further bytes are discarded. A socket that is closed
-#: with unread bytes is reset, and the answer may be lost with it (RFC 9112 9.6).
+#: How long a client has to read its last response, while its further bytes are discarded. Closing a socket with unread
+#: bytes sends a RST, which could destroy the response (RFC 9112 9.6).
 LINGER_SECONDS = 2.0
 
-#: How long a response may stand still once its client sends no more: the client may have gone.
+#: How long a response may stall after the client's half-close, because the client may be gone.
 HALF_CLOSED_SECONDS = 5.0
 
 
 def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
     """End the current request or wait of `client`, if that has taken too long."""
-    server, service = client.server, client.service
+    server = client.server
+    service = client.service
     silent_for = now - (client.active_at if server is None else max(client.active_at, server.active_at))
     if client.request is None and client.unsent:
         if silent_for >= (service.idle_seconds if client.is_leaving else options.request_seconds):
-            client.reset()  # a part must not pass for the whole
+            client.reset()  # so that the client does not take a truncated response as complete
     elif client.is_leaving:
         if now - client.since >= LINGER_SECONDS:
             client.close()

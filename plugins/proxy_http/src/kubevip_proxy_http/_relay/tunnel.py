@@ -35,13 +35,18 @@ class Tunnel:
     def __init__(
         self, listener: HttpListener, client: Client, server: Server, to_client: bytes, to_server: bytes
     ) -> None:
-        self._listener, self._owner, self.target = listener, client, server.target
+        self._listener = listener
+        self._owner = client
+        self.target = server.target
         self.active_at = listener.now
-        self.is_up, self.is_over = True, False  # both ends are connected from the beginning
+        # both ends are connected from the beginning
+        self.is_up = True
+        self.is_over = False
         can_splice = client.tls is None and server.tls is None
         self._client = End(self, client.sock, listener.resources, can_splice=can_splice)
         self._server = End(self, server.sock, listener.resources, can_splice=can_splice)
-        self._client.other, self._server.other = self._server, self._client
+        self._client.other = self._server
+        self._server.other = self._client
         self._client.target = self._server.target = self.target
         to_client = bytes(client.unsent) + to_client
         for wire, end, received in ((client, self._client, to_server), (server, self._server, to_client)):

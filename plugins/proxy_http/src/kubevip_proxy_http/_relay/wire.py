@@ -1,4 +1,4 @@
-"""One socket that speaks HTTP, and how a body goes from it to the socket on the other side.
+"""The base class of HTTP client and backend connections: reads one socket, and relays bodies to the other side.
 
 Rules of this module
 
@@ -7,7 +7,7 @@ Rules of this module
 * At most one buffer, or pipe, waits for a socket; while it does, nothing is read that would go there.
 * Small pieces are copied through one buffer that all connections share; long bodies go through a pipe (splice(2)),
   where neither side is encrypted. A pipe never outlasts its body, and the bytes in it count as `left`.
-* Input that cannot be dealt with yet, because its end is missing or its turn has not come, waits in `rest`.
+* Input that cannot be processed yet, because it is incomplete or pipelined, waits in `rest`.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ if TYPE_CHECKING:
     from kubevip_dataplane.tls import TlsSocket
     from kubevip_dataplane.worker import Pipe, Socket, Stream, WorkerResources
 
-#: Reads per turn; then other connections are served.
+#: The maximum number of reads in one loop iteration, so that other connections are served too.
 BUDGET = 8
-_TURN = (None,) * BUDGET  # cheaper to iterate than a range
+_READS = (None,) * BUDGET  # cheaper to iterate than a range
 
-#: The bytes that are read at a time where a head is due: few heads are longer, and a long body stays in the socket, for
-#: a pipe.
+#: The read size while a message head is expected. Few heads are longer, and a long body stays in the socket, from where
+#: it can be spliced.
 HEAD_BYTES = 4 << 10
 
-#: Bytes that have to be left of a body for a pipe to be worth it.
+#: A body is spliced only if at least this many bytes remain.
 SPLICE_FROM_BYTES = 32 << 10
 
 #: The value of `Wire.left` in a chunked body: the chunks say where that ends.
@@ -78,7 +78,9 @@ class Wire:
     """The bytes that are read at a time where a head is due."""
 
     def __init__(self, resources: WorkerResources, sock: Stream) -> None:
-        self._resources, self.sock, self.fd = resources, sock, sock.fileno()
+        self._resources = resources
+        self.sock = sock
+        self.fd = sock.fileno()
         self.other: Wire | None = None
         self.active_at = resources.loop.now
         """The time of the socket's last event."""
@@ -92,13 +94,14 @@ class Wire:
         self.rest = b""
         """The received bytes that are not handled yet."""
         self.left: int | None = 0
-        """Bytes of the body still to come; None: all until the connection ends; `AS_CHUNKS_SAY`; 0: a head is due."""
+        """The remaining bytes of the body. None: until the connection closes. `AS_CHUNKS_SAY`: chunked. 0: a head is
+        next."""
         self.chunks: Chunks | None = None
         """The position in the body, while `left` is `AS_CHUNKS_SAY`."""
         self.passed = 0
         """The bytes of the body that were passed on; for a body of known length, that length."""
         self.payload = False
-        """Whether the other side gets the data of chunks alone."""
+        """Whether the chunk framing is removed, for an HTTP/1.0 client on the other side."""
         self.tls: TlsSocket | None = None
         """`sock`, if it encrypts."""
         self._pipe: Pipe | None = None
@@ -108,7 +111,7 @@ class Wire:
     # Methods that each side of an exchange overrides
 
     def may_read(self) -> bool:
-        """Whether bytes that are read now have a place to go."""
+        """Return whether the other side can accept bytes that are read now."""
         raise NotImplementedError
 
     def on_head(self, data: bytes) -> None:
@@ -131,7 +134,7 @@ class Wire:
         """Note that the connection is broken, while nothing is read from it."""
 
     def on_failure(self) -> None:
-        """Handle a socket that is of no use any more."""
+        """Handle a socket that has failed."""
         raise NotImplementedError
 
     def on_drained(self) -> None:
@@ -167,7 +170,7 @@ class Wire:
         self.on_events(select.EPOLLIN | select.EPOLLOUT)
 
     def on_no_encryption(self, reason: str) -> None:
-        """Give the connection up; `reason` is for people."""
+        """Close the connection, because the TLS handshake failed. `reason` is a human-readable message."""
         raise NotImplementedError
 
     def on_events(self, events: int) -> None:
@@ -190,10 +193,11 @@ class Wire:
                 self.on_lost()
 
     def read(self) -> None:
-        """Read until the socket is empty, the bytes have no place to go, or the budget of this turn is used up."""
-        sock, buffer = self.sock, self._resources.buffer
+        """Read until the socket is empty, the other side is full, or the read budget is used up."""
+        sock = self.sock
+        buffer = self._resources.buffer
         data: bytes | memoryview
-        for _ in _TURN:
+        for _ in _READS:
             left = self.left
             if left and (left >= SPLICE_FROM_BYTES or self._pipe) and (pipe := self._take_pipe()) is not None:
                 if not self._splice(pipe, left):
@@ -250,7 +254,8 @@ class Wire:
 
     def expect_chunks(self) -> None:
         """Read the next bytes as a chunked body."""
-        self.left, self.chunks = AS_CHUNKS_SAY, Chunks()
+        self.chunks = Chunks()
+        self.left = AS_CHUNKS_SAY
 
     def pass_body(self, data: bytes | memoryview) -> None:
         """Pass on the part of `data` that belongs to the current body; later bytes wait in `rest`.
@@ -272,14 +277,16 @@ class Wire:
         if self.chunks is not None:
             passed, self.rest = self.chunks.cut(bytes(data), is_payload=self.payload)
             if self.chunks.is_complete:
-                self.left, self.chunks = 0, None
+                self.left = 0
+                self.chunks = None
             self.passed += len(passed)
             return passed
         if self.left is None:
             self.passed += len(data)
             return data
         if len(data) > self.left:
-            data, self.rest = data[: self.left], bytes(data[self.left :])
+            self.rest = bytes(data[self.left :])
+            data = data[: self.left]
         self.left -= len(data)
         return data
 
@@ -327,7 +334,8 @@ class Wire:
         """Give the pipe back if it is empty, else close it."""
         if self._pipe is not None:
             self._resources.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
-            self._pipe, self._in_pipe = None, 0
+            self._pipe = None
+            self._in_pipe = 0
 
     # Sending
 

@@ -1,1 +1,1 @@
-"""Direct return: the node passes packets on, and backends answer their clients themselves."""
+"""Direct server return (DSR): the node forwards packets unchanged, and backends reply to clients directly."""

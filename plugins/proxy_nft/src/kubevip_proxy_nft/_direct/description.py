@@ -1,4 +1,4 @@
-"""Tells `kubevip check` and `kubevip plan` what direct return needs."""
+"""Tells `kubevip check` and `kubevip plan` what DSR needs."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 
 
 def describe_direct(outlook: Outlook) -> Description:
-    """Describe all load balancers of the proxy, and add the needs of those with direct return."""
+    """Describe all load balancers of the proxy, and add the needs of those with DSR."""
     described = describe("kernel", outlook)
     direct = [it for it in outlook.load_balancers if is_direct(it)]
     if not direct:
         return described
     translated = evolve(outlook, load_balancers=tuple(it for it in outlook.load_balancers if not is_direct(it)))
-    others = describe("kernel", translated)  # direct return takes its packets before the firewall's input does
+    others = describe("kernel", translated)  # DSR handles its packets before the firewall's input chain
     leaving = (f"out {it.port}/{it.protocol} of {it.name!r}, untracked, from any client" for it in direct)
     return evolve(
         described,
         openings=others.openings,
         firewall=(*others.firewall, *leaving),
         lines=(*described.lines, *(line for it in direct for line in _list_needs(it, outlook))),
-        problems=(*described.problems, *(problem for it in direct for problem in _judge(it, outlook))),
+        problems=(*described.problems, *(problem for it in direct for problem in _validate(it, outlook))),
     )
 
 
@@ -45,8 +45,9 @@ def _list_needs(balancer: LoadBalancer, outlook: Outlook) -> Iterator[str]:
         yield f"  ip address add {address}/{address.max_prefixlen} dev lo"
 
 
-def _judge(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
-    places, machine = balancer.places, outlook.machine
+def _validate(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
+    places = balancer.places
+    machine = outlook.machine
     if not balancer.bind_to:
         yield places.problem("direct return needs an address that backends can have: name virtual IPs", "bindTo")
     for index, backend in enumerate(balancer.backends):
@@ -58,5 +59,6 @@ def _judge(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
             is_near = any(machine.has_subnet_for(address, it.name) for it in machine.interfaces)
             if outlook.asker != "elsewhere" and not is_near and not machine.device_of(address):
                 message = f"{address} is in no subnet of this node, and direct return crosses no router"
-                severity = Severity.WARNING if outlook.asker == "daemon" else Severity.ERROR  # a device may come late
+                # An interface may appear later.
+                severity = Severity.WARNING if outlook.asker == "daemon" else Severity.ERROR
                 yield places.problem(f"{message}: move it, or leave `direct` out", "backends", index, severity=severity)

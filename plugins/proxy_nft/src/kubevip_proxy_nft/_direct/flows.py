@@ -1,7 +1,7 @@
-"""Follows the flows of direct return: counts them, ends those without a backend, and copies them between nodes.
+"""Tracks DSR flows: counts them, removes those whose backend is gone, and replicates them to standby nodes.
 
-A holder writes its flows as notes (`kubevip.Notes`), and each standby keeps its own equal to them. So a connection
-keeps its backend through a takeover, although the backends have changed since it began.
+The holder publishes its flows as `kubevip.Notes`, and each standby node copies them into its own kernel. So a
+connection keeps its backend after a failover, even if the set of backends has changed since it was opened.
 """
 
 from __future__ import annotations
@@ -25,34 +25,35 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from kubevip_proxy_nft._direct.table import DirectTable
-    from kubevip_proxy_nft._kernel.tickles import Tell
+    from kubevip_proxy_nft._kernel.tickles import SendTickles
 
 log = logging.getLogger("kubevip.nft")
 
 TOPIC = "flows"
-#: How often the flows are read. With many, the pause is so many times as long as that takes.
-ROUND_SECONDS, ROUND_PAUSE = 1.0, 70
-#: About so long each listener takes in the event loop.
+#: How often the flows are read. With many flows, the pause is ROUND_PAUSE times as long as the last round took.
+ROUND_SECONDS = 1.0
+ROUND_PAUSE = 70
+#: The approximate event loop time that each listener needs in a round.
 _OWNER_SECONDS = 20e-6
 #: By the version of IP, how long a flow is.
 _FLOW_BYTES = {4: 21, 6: 45}
 
 
-class Wish(NamedTuple):
+class FlowPolicy(NamedTuple):
     """Tells the node which flows of a listener to keep, and whether to share them."""
 
     numbers: Collection[bytes]
-    """Of the backends whose connections go on."""
+    """The ids of the backends whose connections stay open."""
     is_listening: bool
     is_source: bool
-    """Whether this node's flows count: it holds the address, or did a moment ago."""
+    """Whether this node's flows are authoritative, because it holds the virtual IP or held it a moment ago."""
 
 
 class FlowOwner(Protocol):
-    """A listener with direct return."""
+    """A listener with DSR."""
 
-    def state_wish(self) -> Wish:
-        """Return what is to happen with its flows."""
+    def get_flow_policy(self) -> FlowPolicy:
+        """Return which of the listener's flows to keep."""
         ...
 
     def count(self, counts: Mapping[bytes, Counted]) -> None:
@@ -67,75 +68,93 @@ class _Round(NamedTuple):
 
 
 class Flows:
-    """Goes through the flows of all `owners`, by their keys, again and again."""
+    """Periodically reconciles the kernel's flows with the policies of the listeners in `owners`."""
 
-    def __init__(self, tables: Mapping[int, DirectTable], notes: Notes, tell: Tell) -> None:
-        self._tables, self._notes, self._tell = tables, notes, tell
+    def __init__(self, tables: Mapping[int, DirectTable], notes: Notes, send_tickles: SendTickles) -> None:
+        self._tables = tables
+        self._notes = notes
+        self._send_tickles = send_tickles
         self.owners: dict[bytes, FlowOwner] = {}
-        self._wake, self._asked, self._done = Event(), 0, Latest(0)
+        self._wake = Event()
+        self._requested = 0
+        self._done = Latest(0)
 
-    def hurry(self) -> None:
+    def request_round(self) -> None:
         """Begin the next round now."""
-        self._asked += 1
+        self._requested += 1
         self._wake.set()
 
     async def settle(self) -> None:
         """Return after a round that began later than this call."""
-        self.hurry()
-        asked = self._asked
-        await self._done.wait_until(lambda done: done >= asked)
+        self.request_round()
+        requested = self._requested
+        await self._done.wait_until(lambda done: done >= requested)
 
     async def run(self) -> None:
         """Make rounds until cancelled."""
-        limiter, last, repairs = CapacityLimiter(1), _Round(frozenset(), [], {}, 0.0), 0
+        limiter = CapacityLimiter(1)
+        last = _Round(frozenset(), [], {}, 0.0)
+        repairs = 0
         took = 0.0
         while True:
             with move_on_after(max(ROUND_SECONDS, ROUND_PAUSE * took) if self.owners or last.own else None):
                 await self._wake.wait()
-            self._wake, asked = Event(), self._asked
-            wishes = {key: it.state_wish() async for key, it in in_turns(tuple(self.owners.items()))}
+            self._wake = Event()
+            requested = self._requested
+            policies = {key: it.get_flow_policy() async for key, it in in_turns(tuple(self.owners.items()))}
             for table in self._tables.values():
                 await table.settle()  # or a tickled client would meet its old backend again
             repaired = sum(table.repairs.value for table in self._tables.values())
             lost = last.own if repaired != repairs else frozenset[bytes]()
             try:
-                last = await in_background(partial(self._go_round, wishes, self._notes.read(TOPIC), lost), limiter)
-            except OSError as error:  # while a table is made anew
+                last = await in_background(
+                    partial(self._reconcile_flows, policies, self._notes.read(TOPIC), lost), limiter
+                )
+            except OSError as error:  # while a table is made again
                 log.debug("flows cannot be read: %s", error)
             else:
                 if repaired == sum(table.repairs.value for table in self._tables.values()):
                     repairs = repaired
                 self._notes.write(TOPIC, last.own)
-                await self._tell(last.ended, ())
+                await self._send_tickles(last.ended, ())
                 async for key, owner in in_turns(tuple(self.owners.items())):
                     owner.count(last.counts.get(key, {}))
-            took = last.seconds + _OWNER_SECONDS * len(wishes)
-            self._done.set(asked)
+            took = last.seconds + _OWNER_SECONDS * len(policies)
+            self._done.set(requested)
 
-    def _go_round(self, wishes: Mapping[bytes, Wish], heard: frozenset[bytes], lost: frozenset[bytes]) -> _Round:
-        """Bring the kernel's flows in line. `lost` were this node's own before another program replaced its table."""
-        began, own, ended = time.thread_time(), list[bytes](), list[bytes]()
+    def _reconcile_flows(
+        self, policies: Mapping[bytes, FlowPolicy], received: frozenset[bytes], lost: frozenset[bytes]
+    ) -> _Round:
+        """Add and delete flows in the kernel.
+
+        `lost` holds this node's flows from before another program replaced its table.
+        """
+        began = time.thread_time()
+        own = list[bytes]()
+        ended = list[bytes]()
         counts: defaultdict[bytes, defaultdict[bytes, Counted]] = defaultdict(lambda: defaultdict(Counted))
         for version, table in self._tables.items():
             if not table.is_installed:
                 continue
-            present, gone, open_flows = table.read_flows(), list[bytes](), Counter[tuple[bytes, bytes]]()
-            missing = [it for it in (heard | lost) - present if len(it) == _FLOW_BYTES[version]]
+            present = table.read_flows()
+            gone = list[bytes]()
+            open_flows = Counter[tuple[bytes, bytes]]()
+            missing = [it for it in (received | lost) - present if len(it) == _FLOW_BYTES[version]]
             for flow in chain(present, lost.intersection(missing)):
-                wish = wishes.get(key := listener_of(flow))
-                if wish is None and table.has_listener(key):  # it is new, or still the previous version's
+                policy = policies.get(key := listener_of(flow))
+                if policy is None and table.has_listener(key):  # it is new, or still the previous version's
                     continue
-                if wish is None or flow[-4:] not in wish.numbers:
+                if policy is None or flow[-4:] not in policy.numbers:
                     gone.append(flow)
-                    if wish is not None and wish.is_listening and flow[0] == TRANSPORTS["tcp"]:
+                    if policy is not None and policy.is_listening and flow[0] == TRANSPORTS["tcp"]:
                         address, own_port, client, port = split_flow(flow)
                         ended.append(address + client + own_port + port)
-                elif wish.is_source:
+                elif policy.is_source:
                     own.append(flow)
                     open_flows[key, flow[-4:]] += 1
-                elif flow not in heard:
+                elif flow not in received:
                     gone.append(flow)
-            wanted = (it for it in missing if _is_wanted(it, wishes.get(listener_of(it)), was_own=it in lost))
+            wanted = (it for it in missing if _is_wanted(it, policies.get(listener_of(it)), was_own=it in lost))
             with suppress(PermissionError):  # without CAP_NET_RAW; the listeners report that
                 table.change_flows(gone, is_added=False)
                 table.change_flows(wanted, is_added=True)
@@ -146,6 +165,6 @@ class Flows:
         return _Round(frozenset(islice(own, Notes.MOST_RECORDS)), ended, counts, time.thread_time() - began)
 
 
-def _is_wanted(flow: bytes, wish: Wish | None, *, was_own: bool) -> bool:
-    """Return whether to add a flow. A holder takes none from others: it would bring back those that have ended."""
-    return wish is not None and flow[-4:] in wish.numbers and (was_own or not wish.is_listening)
+def _is_wanted(flow: bytes, policy: FlowPolicy | None, *, was_own: bool) -> bool:
+    """Return whether to add a flow. A holder ignores the flows of other nodes, which could revive closed flows."""
+    return policy is not None and flow[-4:] in policy.numbers and (was_own or not policy.is_listening)

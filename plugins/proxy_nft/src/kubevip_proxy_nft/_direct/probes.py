@@ -1,10 +1,12 @@
-"""Asks backends by the clients' path whether they have the virtual IP; a health check only reaches their own address.
+"""Probes whether DSR backends have the virtual IP. A health check cannot, because it uses a backend's own address.
 
-A probe is a SYN for the virtual IP that is sent to the backend as a next hop, and then a reset. The answer comes from
-the virtual IP, which the node's own stack would drop, so the table records it. A second probe goes to the backend's own
-address, and tells a missing virtual IP from a silent machine. A backend of UDP gets the same probes, and refuses them.
+A probe is a SYN to the virtual IP, sent with the backend as the next hop, followed by a RST. The reply comes from the
+virtual IP, so this node's stack would drop it; the nftables table records it instead. A second probe goes to the
+backend's own address, to distinguish a missing virtual IP from a machine that is down. UDP backends get the same TCP
+probes, and refuse them.
 
-A server whose queue is full ignores a SYN, and must keep its connections. So an ACK comes first, which gets a reset.
+A server with a full accept queue ignores a SYN, but must not lose its connections for that. So each probe starts with
+an ACK, to which the backend always replies with a RST.
 """
 
 from __future__ import annotations
@@ -34,11 +36,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: A round of probes waits so long for the answers, and then rests for so long.
-WAIT_SECONDS, REST_SECONDS = 0.5, 0.6
-#: With more paths than these, they take turns.
+#: A round of probes waits WAIT_SECONDS for the replies. The next round starts REST_SECONDS later.
+WAIT_SECONDS = 0.5
+REST_SECONDS = 0.6
+#: If there are more probes than this, they are spread over several rounds.
 PROBES_PER_ROUND = 100
-#: So many probes in a row have to go unanswered.
+#: The number of unanswered probes in a row after which a backend is down.
 FALL = 3
 #: Each probe of a round has a source port of its own, from this one on: below those that Linux gives to clients.
 _FIRST_PORT = 2000
@@ -57,8 +60,8 @@ class Verdict(NamedTuple):
 @define
 class _Result:
     answer: str = ""  # the last one: one of `ANSWERS`, or "routed" for a backend that is no neighbour
-    silences: int = 0  # since then
-    asked_in: int = -1  # the number of the round
+    timeouts: int = 0  # since then
+    probed_in: int = -1  # the number of the round
 
 
 class Probes:
@@ -68,27 +71,27 @@ class Probes:
         self._tables = tables
         self._wanted: dict[Callable[[], None], Collection[Probe]] = {}
         self._results: dict[Probe, _Result] = {}
-        self._has_wishes = Event()
+        self._has_probes = Event()
         self.problem = ""
         """Why no probe can be sent."""
 
     def follow(self, changed: Callable[[], None], probes: Collection[Probe]) -> None:
-        """Send `probes` from now on, and call `changed` when `judge` may have another answer for one of them."""
+        """Send `probes` from now on, and call `changed` when the result of `evaluate` may have changed."""
         self._wanted[changed] = {*probes, *((backend, port, backend) for _, port, backend in probes)}
         if not probes:
             del self._wanted[changed]
-        self._has_wishes.set()
+        self._has_probes.set()
 
-    def judge(self, probe: Probe, *, is_tcp: bool) -> Verdict | None:
+    def evaluate(self, probe: Probe, *, is_tcp: bool) -> Verdict | None:
         """Return the fault of a backend; None while none is known."""
         address, port, backend = probe
         path, own = (self._results.get(it) or _Result() for it in (probe, (backend, port, backend)))
-        is_there = bool(own.answer) and own.silences < FALL
+        is_there = bool(own.answer) and own.timeouts < FALL
         if path.answer == "routed":
             return Verdict("it is behind a router, and direct return needs it on a segment of this node")
-        if path.silences >= FALL and is_there:
+        if path.timeouts >= FALL and is_there:
             return Verdict(f"it does not answer for {ip_address(address)}: put that on its lo, as `kubevip plan` shows")
-        if path.silences >= FALL and path.answer:
+        if path.timeouts >= FALL and path.answer:
             return Verdict("it does not answer any more")
         if is_tcp and is_there and (path.answer, own.answer) == ("refused", "accepted"):
             return Verdict(f"its server does not listen on {ip_address(address)}", ends_connections=False)
@@ -96,31 +99,40 @@ class Probes:
 
     async def run(self) -> None:
         """Probe until cancelled."""
-        limiter, number = CapacityLimiter(1), 0
+        limiter = CapacityLimiter(1)
+        number = 0
         while True:
             if not self._wanted:
-                self._results, self._has_wishes = {}, Event()
-                await self._has_wishes.wait()
+                self._results = {}
+                self._has_probes = Event()
+                await self._has_probes.wait()
             await sleep(REST_SECONDS)
-            number, results = number + 1, self._results
+            number = number + 1
+            results = self._results
             self._results = results = {
                 it: results.get(it) or _Result() for ours in self._wanted.values() for it in ours
             }
-            due, began, before = _choose(results), time.monotonic(), self.problem
+            due = _choose(results)
+            began = time.monotonic()
+            before = self.problem
             try:
                 answers = await in_background(partial(self._send, due), limiter)
                 await sleep(WAIT_SECONDS)
-                heard = await in_background(partial(self._read, due), limiter)
+                received = await in_background(partial(self._read, due), limiter)
                 self.problem = ""
             except PermissionError:
-                answers, heard, self.problem = {}, {}, "backends are not probed: kubevip lacks CAP_NET_RAW"
-            except OSError as error:  # while a table is made anew
+                answers = {}
+                received = {}
+                self.problem = "backends are not probed: kubevip lacks CAP_NET_RAW"
+            except OSError as error:  # while a table is made again
                 log.debug("backends cannot be probed: %s", error)
                 continue
-            # Silence proves nothing if answers have expired, or if nobody answers: then this node may be cut off.
-            counts, answers = bool(heard) and time.monotonic() - began < ANSWER_SECONDS, answers | heard
+            # A missing reply proves nothing if the recorded replies have expired, or if no backend replied at all,
+            # because this node may be cut off.
+            counts = bool(received) and time.monotonic() - began < ANSWER_SECONDS
+            answers = answers | received
             is_new = before != self.problem
-            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, counts_silence=counts)}
+            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, counts_timeout=counts)}
             concerned = [it for it, own in self._wanted.items() if is_new or not changed.isdisjoint(own)]
             async for notify in in_turns(concerned):
                 notify()
@@ -145,8 +157,8 @@ class Probes:
 
     def _read(self, probes: Sequence[Probe]) -> dict[Probe, str]:
         keys = {
-            words(probe[0], struct.pack("!H", probe[1]), struct.pack("!H", own_port)): probe
-            for own_port, probe in enumerate(probes, _FIRST_PORT)
+            words(address, struct.pack("!H", port), struct.pack("!H", own_port)): (address, port, backend)
+            for own_port, (address, port, backend) in enumerate(probes, _FIRST_PORT)
         }
         tables = {self._table_for(address) for address, _, _ in probes}
         found = ((key, name) for it in tables for name in ANSWERS for key in it.read_answers(name))
@@ -157,17 +169,19 @@ class Probes:
 
 
 def _choose(results: Mapping[Probe, _Result]) -> list[Probe]:
-    """Return the probes of a round: doubtful paths first, then those that have waited longest; and their backends."""
-    paths = (it for it in results if it[0] != it[2])
-    due = nsmallest(PROBES_PER_ROUND, paths, lambda it: (not 0 < results[it].silences < FALL, results[it].asked_in))
+    """Return the probes of a round: recently failed ones first, then the oldest, plus probes of their own addresses."""
+    paths = ((address, port, backend) for address, port, backend in results if address != backend)
+    due = nsmallest(PROBES_PER_ROUND, paths, lambda it: (not 0 < results[it].timeouts < FALL, results[it].probed_in))
     return [*due, *{(backend, port, backend) for _, port, backend in due}]
 
 
-def _record(result: _Result, answer: str, number: int, *, counts_silence: bool) -> bool:
-    """Record the answer to a probe, "" for none; return whether a verdict may have changed."""
-    before, result.asked_in = (result.answer, result.silences == FALL), number
+def _record(result: _Result, answer: str, number: int, *, counts_timeout: bool) -> bool:
+    """Record the reply to a probe ("" for none). Return whether a verdict may have changed."""
+    before = (result.answer, result.timeouts == FALL)
+    result.probed_in = number
     if answer:
-        result.answer, result.silences = answer, 0
-    elif counts_silence:
-        result.silences = min(result.silences + 1, FALL)
-    return before != (result.answer, result.silences == FALL)
+        result.answer = answer
+        result.timeouts = 0
+    elif counts_timeout:
+        result.timeouts = min(result.timeouts + 1, FALL)
+    return before != (result.answer, result.timeouts == FALL)

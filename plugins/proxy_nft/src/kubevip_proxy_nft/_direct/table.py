@@ -1,4 +1,4 @@
-"""The table for direct return in one version of IP. It is in the kernel from its first listener on."""
+"""The table for DSR in one version of IP. It is in the kernel from its first listener on."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from kubevip_netfilter import translation as to
 from kubevip_netfilter.nftables import keys_of
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.segments import RawSender, packet
+from kubevip_proxy_nft._buckets import order_by_client
 from kubevip_proxy_nft._kernel.kept_table import KeptTable
 from kubevip_proxy_nft._rules import direct as rules
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS
 from kubevip_proxy_nft._rules.table import TransactionDraft
-from kubevip_proxy_nft._turns import order_by_client
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip_netfilter.nftables import Change
-    from kubevip_proxy_nft._kernel.kept_table import Place, Wanted
+    from kubevip_proxy_nft._kernel.kept_table import EntryKey, Wanted
     from kubevip_proxy_nft._rules.balanced import Target
 
 _LOOPBACK = {4: socket.inet_aton("127.0.0.1"), 6: bytes(15) + b"\1"}
@@ -32,18 +32,19 @@ _LOOPBACK = {4: socket.inet_aton("127.0.0.1"), 6: bytes(15) + b"\1"}
 class DirectTable(KeptTable):
     """The rules of `kubevip_proxy_nft._rules.direct`. The methods that read or change flows block: use a thread.
 
-    :raises OSError: where there is no nf_tables; from those methods also while the table is made anew.
+    :raises OSError: where there is no nf_tables; from those methods also while the table is made again.
     """
 
     def __init__(self, name: str, version: int) -> None:
         super().__init__(name, to.FAMILIES[version].protocol)
-        self.version, self._rules = version, rules.DirectRules(version)
+        self.version = version
+        self._rules = rules.DirectRules(version)
         self._pools: dict[bytes, tuple[tuple[Target, ...], set[object]]] = {}  # targets and listeners, by number
         self._pool_of: dict[object, bytes] = {}
         self._backends: defaultdict[bytes, dict[object, set[bytes]]] = defaultdict(dict)  # by address and listener
 
     def use_pool(self, owner: object, targets: tuple[Target, ...]) -> bytes:
-        """Queue the turns of `targets`, unless another listener has the same; return the number of their pool.
+        """Queue the buckets of `targets`, unless another listener has the same targets. Return the id of their pool.
 
         The number follows from the targets, so that the next version finds the same pool.
         """
@@ -67,7 +68,7 @@ class DirectTable(KeptTable):
                 self.remove(b"p" + pool, self)
 
     def copy_errors(self, address: bytes, owner: object, backends: set[bytes]) -> None:
-        """Let `backends` of a listener get the errors of ICMP for its address, beside those of other listeners."""
+        """Send copies of ICMP errors for `address` to `backends`, in addition to the backends of other listeners."""
         by_listener = self._backends[address]
         by_listener[owner] = backends
         if not backends:
@@ -95,7 +96,7 @@ class DirectTable(KeptTable):
         }
 
     def change_flows(self, flows: Iterable[bytes], *, is_added: bool) -> None:
-        """Add or delete flows, by orders."""
+        """Add or delete flows by sending control packets, which needs no transaction."""
         with closing(RawSender(self._secret[:4])) as sender:
             for flow in flows:
                 ends, datagram = rules.order(flow, self._secret, is_added=is_added)
@@ -113,9 +114,9 @@ class DirectTable(KeptTable):
         with NftablesSocket() as netlink:
             return netlink.elements(self._family, self.name, name)
 
-    def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
+    def _write_changes(self, due: Mapping[EntryKey, Wanted]) -> None:
         if self._is_installed or any(due.values()):  # without listeners a kernel that lacks `dup` is no problem
-            super()._carry_out(due)
+            super()._write_changes(due)
 
     def _draft(self) -> TransactionDraft:
         return TransactionDraft(self.name, self._chains, self._family, self._rules.rules_of)

@@ -1,4 +1,4 @@
-"""Ends connections of the kernel, away from the event loop."""
+"""Lists and ends the kernel's NAT connections in a thread, so that the event loop is not blocked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kubevip_proxy_nft._rules.table import key_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from kubevip_proxy_nft._kernel.tickles import Tell
+    from kubevip_proxy_nft._kernel.tickles import SendTickles
     from kubevip_proxy_nft._rules.balanced import Balanced
     from kubevip_proxy_nft._rules.connections import Connection
 
@@ -25,7 +25,7 @@ log = logging.getLogger("kubevip.nft")
 class _Listing:
     """One request to the kernel and its answer, by the keys of listeners."""
 
-    asked: dict[bytes, Balanced] = field(factory=dict[bytes, "Balanced"])
+    requested: dict[bytes, Balanced] = field(factory=dict[bytes, "Balanced"])
     found: dict[bytes, list[Connection]] = field(factory=dict[bytes, "list[Connection]"])
 
 
@@ -34,27 +34,29 @@ class ConnectionCloser:
 
     A refusal by the kernel is logged once: the connections then end by themselves, only later.
 
-    For each list the kernel goes through all tracked connections. So a thousand listeners that are left at the same
-    moment, with their address, share one list.
+    Each listing makes the kernel scan all tracked connections. So listeners that close at the same time, for example a
+    thousand on one virtual IP, share one listing.
     """
 
-    def __init__(self, tell: Tell) -> None:
-        self._tell = tell
+    def __init__(self, send_tickles: SendTickles) -> None:
+        self._send_tickles = send_tickles
         self._conntrack: Conntrack | None = None
         self._next: dict[bool, _Listing] = {}  # listings that have not begun, by `is_translated`
-        self._lock, self._limiter = Lock(), CapacityLimiter(1)
+        self._lock = Lock()
+        self._limiter = CapacityLimiter(1)
         self._problem = ""
 
     async def connections(self, balanced: Balanced, *, is_translated: bool = True) -> Sequence[Connection]:
         """Return the connections to a listener that were given a backend, or the connections that were given none."""
-        key, listing = key_of(balanced), self._next.setdefault(is_translated, _Listing())
-        listing.asked[key] = balanced
+        key = key_of(balanced)
+        listing = self._next.setdefault(is_translated, _Listing())
+        listing.requested[key] = balanced
 
         def list_all(conntrack: Conntrack) -> None:
-            if len(listing.asked) == 1:
+            if len(listing.requested) == 1:
                 listing.found = {key: conntrack.connections(balanced)}
             else:
-                listing.found = conntrack.connections_of_many(listing.asked, is_translated=is_translated)
+                listing.found = conntrack.connections_of_many(listing.requested, is_translated=is_translated)
 
         with CancelScope(shield=True):  # bounded by the socket's timeout
             async with self._lock:
@@ -70,7 +72,7 @@ class ConnectionCloser:
                 async with self._lock:
                     await self._work(lambda conntrack: conntrack.end(connections))
                 waiting = [one.to_tickle for one in connections if one.to_tickle is not None]
-                await self._tell([client for client, _ in waiting], [backend for _, backend in waiting])
+                await self._send_tickles([client for client, _ in waiting], [backend for _, backend in waiting])
 
     def close(self) -> None:
         """Close the socket."""

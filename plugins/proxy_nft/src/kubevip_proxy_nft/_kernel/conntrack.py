@@ -34,7 +34,7 @@ class Conntrack(NetlinkSocket):
         :raises OSError: when the kernel refuses.
         """
         listed = (it.body for version in balanced.versions for it in self.ask(messages.request(balanced, version)))
-        found = (messages.read(body) for body in listed if messages.place_of(body) is not None)
+        found = (messages.read(body) for body in listed if messages.read_keys(body) is not None)
         return [one for one in found if balanced.address in (None, one.listener[0])]
 
     def connections_of_many(
@@ -47,8 +47,8 @@ class Conntrack(NetlinkSocket):
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
         for _, _, body, _ in self.ask(request_for_all(is_translated=is_translated)):
-            place = messages.place_of(body)
-            listener = None if place is None else messages.listener_among(place[0], found)
+            keys = messages.read_keys(body)
+            listener = None if keys is None else messages.listener_among(keys[0], found)
             if listener is not None:
                 found[listener].append(messages.read(body))
         return found
@@ -59,8 +59,8 @@ class Conntrack(NetlinkSocket):
         :raises OSError: when the kernel refuses.
         """
         for _, _, body, _ in self.ask(request_for_all()):
-            if (place := messages.place_of(body)) is not None and not is_over(body):
-                yield place
+            if (keys := messages.read_keys(body)) is not None and not is_over(body):
+                yield keys
 
     def end(self, connections: Iterable[Connection]) -> None:
         """Delete connections in the kernel.
@@ -75,5 +75,5 @@ class Conntrack(NetlinkSocket):
 def explain(error: OSError) -> str:
     """Describe an error and its remedy."""
     if error.errno in (errno.EPERM, errno.EACCES):
-        return "no right to end connections: give kubevip the capability CAP_NET_ADMIN"
+        return "no permission to end connections: give kubevip the capability CAP_NET_ADMIN"
     return f"conntrack: {(error.strerror or str(error)).lower()}"

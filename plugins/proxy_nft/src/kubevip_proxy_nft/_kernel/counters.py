@@ -31,7 +31,7 @@ class Counted:
 #: By the key of a listener and that of a backend, as the table has them.
 Counts = Mapping[bytes, Mapping[bytes, Counted]]
 
-#: Stands for a backend in `Counts`: `accepted` is how many new connections of the listener left this machine.
+#: A pseudo backend in `Counts`. Its `accepted` is the number of the listener's new connections that were forwarded.
 FORWARDED = b""
 
 #: How long the keys of listeners are: with an address of IPv4 or IPv6, or without one.
@@ -39,21 +39,21 @@ _KEY_SIZES = {"4_at": 12, "6_at": 24, "4_any": 8, "6_any": 8}
 
 
 def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float]:
-    """Return the counters, and how many seconds of processor it took to read them; blocks for so long.
+    """Return the counters, and how many seconds of CPU it took to read them; blocks for so long.
 
     :raises OSError: when the kernel refuses.
     """
     began = time.thread_time()
     found: defaultdict[bytes, defaultdict[bytes, Counted]] = defaultdict(lambda: defaultdict(Counted))
     with NftablesSocket() as netlink:
-        for place, size in _KEY_SIZES.items():
-            for elements in netlink.elements(INET, table, f"connections{place}"):
+        for scope, size in _KEY_SIZES.items():
+            for elements in netlink.elements(INET, table, f"connections{scope}"):
                 for key, packets, _ in to.counts_of(elements):
                     found[key[:size]][key[size:]].accepted = packets
-            for elements in netlink.elements(INET, table, f"forwarded{place}"):  # after `connections`, so never behind
+            for elements in netlink.elements(INET, table, f"forwarded{scope}"):  # after `connections`, so never behind
                 for key, packets, _ in to.counts_of(elements):
                     found[key][FORWARDED].accepted += packets
-            for elements in netlink.elements(INET, table, f"bytes{place}"):
+            for elements in netlink.elements(INET, table, f"bytes{scope}"):
                 for key, _, total in to.counts_of(elements):
                     found[key[:size]][key[size:]].transferred_bytes = total
     with Conntrack() as conntrack:

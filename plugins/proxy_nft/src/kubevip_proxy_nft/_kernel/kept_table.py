@@ -1,6 +1,7 @@
-"""Keeps a table of nf_tables as the listeners want it: many changes at once are one transaction.
+"""Keeps an nf_tables table in sync with the listeners, and batches their changes into transactions.
 
-At rest it makes no transaction. When another program flushes the table, or loads a copy of it, it is written again.
+While nothing changes, no transaction is made. If another program flushes the table or loads a saved copy, the table is
+written again.
 """
 
 from __future__ import annotations
@@ -30,22 +31,23 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: Elements of one transaction, of more than one listener. The kernel takes some 10 µs for each, and all other programs
-#: that change rules wait meanwhile.
-MOST_ELEMENTS = 4000
+#: The maximum number of elements in a transaction for several listeners. The kernel needs about 10 µs for each, and
+#: blocks all other programs that change rules meanwhile.
+MAX_ELEMENTS = 4000
 RETRY_SECONDS = 1.0
-#: How often the ruleset's generation is read. Clients get no backend for so long after a flush of the firewall. Where
-#: other programs change rules all the time, the pause is so many times as long as the check took.
-CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
+#: How often the ruleset's generation number is read. After a firewall flush, clients get no backend for up to this
+#: long. If other programs change rules all the time, the pause is CHECK_PAUSE times as long as the check took.
+CHECK_SECONDS = 0.2
+CHECK_PAUSE = 50
 
 #: After an upgrade, the listeners that this version has not taken over by then are removed.
 ADOPTION_SECONDS = 30.0
-#: Of the table's sets and chains. A version goes on only with a table of its own layout.
+#: The version of the table's sets and chains. After an upgrade, a table is adopted only if its layout is the same.
 LAYOUT = 1
 
-#: Where a listener is: its key, of transport, address and port.
-#: Elements that listeners share have a place of their own, which is one byte longer than whole words.
-Place = bytes
+#: The key of a group of elements. A listener's key consists of its transport, address and port. Elements that listeners
+#: share have a key whose length is a multiple of four plus one.
+EntryKey = bytes
 Wanted = dict[str, "Elements"]
 
 
@@ -56,16 +58,21 @@ class KeptTable(ABC):
     """
 
     def __init__(self, name: str, family: int) -> None:
-        self.name, self._family = name, family
-        self._netlink, self._is_installed = WriterSocket(name), False
+        self.name = name
+        self._family = family
+        self._netlink = WriterSocket(name)
+        self._is_installed = False
         self._secret = new_secret()
-        self._checked_in, self._pause = 0, CHECK_SECONDS  # the generation of the last check
+        # the generation of the last check
+        self._checked_in = 0
+        self._pause = CHECK_SECONDS
         self._chains: set[str] = set()
-        self._present: dict[Place, Wanted] = {}
-        self._wanted: dict[Place, tuple[object, Wanted | Callable[[], Wanted]]] = {}
-        self._due: dict[Place, None] = {}
+        self._present: dict[EntryKey, Wanted] = {}
+        self._wanted: dict[EntryKey, tuple[object, Wanted | Callable[[], Wanted]]] = {}
+        self._due: dict[EntryKey, None] = {}
         self._wake = Event()
-        self._asked, self._done = 0, Latest(0)
+        self._requested = 0
+        self._done = Latest(0)
         self.problem = Latest("")
         """The reason why the kernel lacks the wanted rules."""
         self.repairs = Latest(0)
@@ -79,31 +86,31 @@ class KeptTable(ABC):
     @property
     def listeners(self) -> int:
         """How many listeners there are."""
-        return sum(not _is_shared(place) for place in self._wanted)
+        return sum(not _is_shared(entry_key) for entry_key in self._wanted)
 
-    def put(self, place: Place, owner: object, elements: Wanted | Callable[[], Wanted]) -> None:
-        """Queue `elements` for the listener at `place`; they replace the previous owner's.
+    def put(self, entry_key: EntryKey, owner: object, elements: Wanted | Callable[[], Wanted]) -> None:
+        """Queue `elements` for the listener at `entry_key`. They replace the elements of the previous owner.
 
-        A function is called in the thread that makes the transaction, and only if no later call has replaced it. So
-        the elements of a thousand backends cost the event loop nothing.
+        If `elements` is a function, it is called in the transaction's thread, and only if no later call has replaced
+        it. So building the elements of a thousand backends does not block the event loop.
         """
-        self._wanted[place] = owner, elements
-        self._change(place)
+        self._wanted[entry_key] = owner, elements
+        self._change(entry_key)
 
-    def remove(self, place: Place, owner: object) -> None:
-        """Queue the removal of the listener at `place`, unless another owner of this version has replaced it."""
-        if place in self._wanted and self._wanted[place][0] in (owner, None):
-            del self._wanted[place]
-            self._change(place)
+    def remove(self, entry_key: EntryKey, owner: object) -> None:
+        """Queue the removal of the listener at `entry_key`, unless another owner of this version has replaced it."""
+        if entry_key in self._wanted and self._wanted[entry_key][0] in (owner, None):
+            del self._wanted[entry_key]
+            self._change(entry_key)
 
     async def settle(self) -> None:
         """Return when the kernel has all queued changes, or `problem` says why not."""
-        asked = self._asked
-        await self._done.wait_until(lambda done: done >= asked)
+        requested = self._requested
+        await self._done.wait_until(lambda done: done >= requested)
 
-    def _change(self, place: Place) -> None:
-        self._due[place] = None
-        self._asked += 1
+    def _change(self, entry_key: EntryKey) -> None:
+        self._due[entry_key] = None
+        self._requested += 1
         self._wake.set()
 
     # Upgrades
@@ -113,40 +120,40 @@ class KeptTable(ABC):
 
         :raises BlockingIOError: while the kernel lacks a change.
         """
-        if self._done.value < self._asked or self._due or not self._is_installed:
+        if self._done.value < self._requested or self._due or not self._is_installed:
             raise BlockingIOError("the table of the proxy is being changed")
         return {
             "layout": LAYOUT,
             "written": self._netlink.describe(),
             "chains": [*self._chains],
             "secret": self._secret.hex(),
-            "listeners": {place.hex(): rules.describe_elements(it) for place, it in self._present.items()},
+            "listeners": {entry_key.hex(): rules.describe_elements(it) for entry_key, it in self._present.items()},
         }
 
     def adopt(self, described: Mapping[str, Any]) -> None:
-        """Go on with the table of the previous version, in the place of `open`. Its listeners go on balancing."""
+        """Adopt the table of the previous version, instead of calling `open`. Its listeners keep balancing."""
         listeners = described["listeners"].items()
-        self._present = {bytes.fromhex(place): rules.read_elements(elements) for place, elements in listeners}
-        self._wanted = {place: (None, elements) for place, elements in self._present.items()}
+        self._present = {bytes.fromhex(entry_key): rules.read_elements(elements) for entry_key, elements in listeners}
+        self._wanted = {entry_key: (None, elements) for entry_key, elements in self._present.items()}
         self._chains = set(described["chains"])
         self._netlink.adopt(described["written"])
         self._secret = bytes.fromhex(described["secret"])
         self._is_installed = True
         self._wake.set()
 
-    def has_listener(self, place: Place) -> bool:
-        """Return whether there is a listener at `place`, of this version or of the previous one."""
-        return place in self._wanted
+    def has_listener(self, entry_key: EntryKey) -> bool:
+        """Return whether there is a listener at `entry_key`, of this version or of the previous one."""
+        return entry_key in self._wanted
 
-    def has_inherited(self, place: Place) -> bool:
-        """Return whether the listener at `place` is still that of the previous version."""
-        return place in self._wanted and self._wanted[place][0] is None
+    def has_inherited(self, entry_key: EntryKey) -> bool:
+        """Return whether the listener at `entry_key` is still that of the previous version."""
+        return entry_key in self._wanted and self._wanted[entry_key][0] is None
 
     async def remove_unadopted(self) -> None:
-        """Remove the listeners of the previous version that this one does not have, after a while."""
+        """Wait for `ADOPTION_SECONDS`, then remove the previous version's listeners that were not adopted."""
         await sleep(ADOPTION_SECONDS)
-        for place in tuple(self._wanted):
-            self.remove(place, None)
+        for entry_key in tuple(self._wanted):
+            self.remove(entry_key, None)
 
     # The kernel
 
@@ -162,39 +169,43 @@ class KeptTable(ABC):
                 self._is_installed = False
             elif not self._wake.is_set():
                 continue
-            if is_new := not self._is_installed:
+            is_new = not self._is_installed
+            if is_new:
                 self._due |= dict.fromkeys(self._wanted)
             self._wake = Event()
-            asked, due = self._asked, {place: self._wanted.get(place, (None, {}))[1] for place in self._due}
+            requested = self._requested
+            due = {entry_key: self._wanted.get(entry_key, (None, {}))[1] for entry_key in self._due}
             self._due.clear()
             try:
                 with CancelScope(shield=True):
-                    await to_thread.run_sync(self._build_and_carry_out, due, limiter=limiter)
+                    await to_thread.run_sync(self._build_and_write, due, limiter=limiter)
                 if is_new:
                     self._repeat_orders()
                 problem = ""
             except OSError as error:
                 problem = self._explain(error)
             if problem != self.problem.value:
-                log.log(logging.WARNING if problem else logging.INFO, "table %s: %s", self.name, problem or "is whole")
+                level = logging.WARNING if problem else logging.INFO
+                log.log(level, "table %s: %s", self.name, problem or "is up to date again")
                 self.problem.set(problem)
-            self._done.set(asked)
+            self._done.set(requested)
             if is_repair:
                 self.repairs.set(self.repairs.value + 1)
             if problem:  # retry all listeners, and the removals
-                for place in (*due, *self._wanted):
-                    self._due[place] = None
+                for entry_key in (*due, *self._wanted):
+                    self._due[entry_key] = None
                 self._wake.set()
                 await sleep(RETRY_SECONDS)
 
     async def _was_changed(self, limiter: CapacityLimiter) -> bool:
-        """Return whether another program has changed the table. Needs a thread only after somebody's transaction."""
+        """Return whether another program has changed the table. A thread is used only if the ruleset has changed."""
         try:
-            generation, self._pause = self._netlink.generation(), CHECK_SECONDS
+            generation = self._netlink.generation()
+            self._pause = CHECK_SECONDS
             if generation == self._checked_in:
                 return False
             self._checked_in = generation
-            self._repeat_orders()  # they change their sets meanwhile, so these cannot be counted
+            self._repeat_orders()  # control packets change the dynamic sets, so their sizes cannot be compared
             return not await to_thread.run_sync(self._is_intact, limiter=limiter)
         except OSError as error:
             log.debug("table %s cannot be read: %s", self.name, error)
@@ -214,7 +225,7 @@ class KeptTable(ABC):
         return sizes
 
     def open(self) -> None:
-        """Remove a table that a dead process left, or that a saved firewall brought.
+        """Remove a table that a dead process left behind, or that was restored from a saved ruleset.
 
         :raises OSError: when the kernel refuses.
         """
@@ -229,7 +240,7 @@ class KeptTable(ABC):
         """Begin a transaction."""
 
     def _repeat_orders(self) -> None:  # noqa: B027 -- not every table needs that
-        """Give the orders again that a new or changed table may lack."""
+        """Send the control packets again whose effect a new or changed table may have lost."""
 
     def _explain(self, error: OSError) -> str:
         return explain(error)
@@ -243,26 +254,30 @@ class KeptTable(ABC):
         with self._netlink, suppress(OSError):
             will.remove(self._netlink, self.name, self._family)
 
-    def _build_and_carry_out(self, queued: Mapping[Place, Wanted | Callable[[], Wanted]]) -> None:
-        self._carry_out({place: elements() if callable(elements) else elements for place, elements in queued.items()})
+    def _build_and_write(self, queued: Mapping[EntryKey, Wanted | Callable[[], Wanted]]) -> None:
+        self._write_changes(
+            {entry_key: elements() if callable(elements) else elements for entry_key, elements in queued.items()}
+        )
 
-    def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
+    def _write_changes(self, due: Mapping[EntryKey, Wanted]) -> None:
         if not self._is_installed:
-            self._present, self._chains = {}, set()
-        # Last goes first: shared elements come before their listeners, and go after them.
+            self._present = {}
+            self._chains = set()
+        # The list is processed from its end. Shared elements are added before their listeners, and removed after them.
         left = sorted(due.items(), key=lambda it: (bool(it[1]), _is_shared(it[0]) == bool(it[1])))
         while left or not self._is_installed:
-            draft, done = self._draft(), list[tuple[Place, Wanted]]()
-            while left and (not done or draft.size < MOST_ELEMENTS):
-                place, elements = left.pop()
-                draft.replace(self._present.get(place, {}), elements)
-                done.append((place, elements))
+            draft = self._draft()
+            done = list[tuple[EntryKey, Wanted]]()
+            while left and (not done or draft.size < MAX_ELEMENTS):
+                entry_key, elements = left.pop()
+                draft.replace(self._present.get(entry_key, {}), elements)
+                done.append((entry_key, elements))
             self._commit(draft.changes())
             self._chains = draft.chains
             self._present.update(done)
-            for place, elements in done:
+            for entry_key, elements in done:
                 if not elements:
-                    del self._present[place]
+                    del self._present[entry_key]
 
     def _commit(self, changes: list[Change]) -> None:
         try:
@@ -270,13 +285,13 @@ class KeptTable(ABC):
                 self._install(changes)
             elif changes:
                 self._netlink.commit(changes)
-        except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it anew
+        except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it again
             self._is_installed = False
             raise
 
 
-def _is_shared(place: Place) -> bool:
-    return len(place) % 4 == 1
+def _is_shared(entry_key: EntryKey) -> bool:
+    return len(entry_key) % 4 == 1
 
 
 def explain(error: OSError) -> str:

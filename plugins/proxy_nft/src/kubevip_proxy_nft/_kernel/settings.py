@@ -25,39 +25,42 @@ log = logging.getLogger("kubevip.nft")
 
 #: How often the settings are read, which takes some 50 µs.
 POLL_SECONDS = 5.0
-#: The devices, which may have thousands of addresses, are read once in so many readings of the settings.
-LOOKS_PER_MACHINE = 12
+#: The interfaces may have thousands of addresses, so they are read only once in this many polls.
+POLLS_PER_INTERFACE_READ = 12
 
 _DISCARD = 9
-_TRACKED, _MOST_TRACKED = "net.netfilter.nf_conntrack_count", "net.netfilter.nf_conntrack_max"
+_TRACKED = "net.netfilter.nf_conntrack_count"
+_MAX_TRACKED = "net.netfilter.nf_conntrack_max"
 
 
 def read_conditions() -> Conditions:
     """Return the kernel's current settings."""
     forwards = {version: value != 0 for version, name in FORWARDING.items() if (value := _read(name)) is not None}
-    return Conditions(forwards=forwards, tracked=_read(_TRACKED) or 0, most_tracked=_read(_MOST_TRACKED) or 0)
+    return Conditions(forwards=forwards, tracked=_read(_TRACKED) or 0, max_tracked=_read(_MAX_TRACKED) or 0)
 
 
 class Settings:
-    """Follows the kernel's settings, and knows which of them hinder each listener.
+    """Polls the kernel's settings, and reports those that prevent a listener from working.
 
-    :param machine: reads the devices.
+    :param machine: reads the interfaces.
     :param changed: called when the result of `problem` may have changed.
     """
 
     def __init__(self, machine: Callable[[], Machine], changed: Callable[[], None]) -> None:
-        self._read_machine, self._changed = machine, changed
-        self._conditions, self._machine = read_conditions(), machine()
+        self._read_machine = machine
+        self._changed = changed
+        self._conditions = read_conditions()
+        self._machine = machine()
         self._strict: dict[str, Finding | None] = {}
         self._is_nearly_full = False
 
     def problem(self, balanced: Balanced) -> str:
-        """Name the setting that hinders a listener, and the remedy; "": none does."""
+        """Return the setting that prevents a listener from working, with the fix; "" if there is none."""
         finding = self._finding(balanced)
         return "" if finding is None else _conditions.show(finding)
 
     def find_lack_of_forwarding(self, balanced: Balanced) -> Finding | None:
-        """Return the finding if the kernel passes nothing on to some backend of a listener."""
+        """Return a finding if IP forwarding is off although a backend of the listener needs it."""
         off = {version for version, is_on in self._conditions.forwards.items() if not is_on}
         stuck = {ip.version for it in balanced.targets if (ip := it.address).version in off and not is_local(ip)}
         return _conditions.forwarding(self._conditions, stuck)
@@ -66,21 +69,21 @@ class Settings:
         if (found := self.find_lack_of_forwarding(balanced)) is not None:
             return found
         if balanced.address is not None and balanced.address.version == 4:
-            device = self._machine.device_for(balanced.address)
-            if (strict := self._strict_filter(device)) is not None:
+            interface = self._machine.device_for(balanced.address)
+            if (strict := self._strict_filter(interface)) is not None:
                 return strict
         return _conditions.full_table(self._conditions) if self._is_nearly_full else None
 
-    def _strict_filter(self, device: str) -> Finding | None:
-        if device not in self._strict:
-            found = strict_filter(device, self._machine.default_device4)
-            self._strict[device] = None if found is None else Finding(**found._asdict())
-        return self._strict[device]
+    def _strict_filter(self, interface: str) -> Finding | None:
+        if interface not in self._strict:
+            found = strict_filter(interface, self._machine.default_device4)
+            self._strict[interface] = None if found is None else Finding(**found._asdict())
+        return self._strict[interface]
 
     async def run(self) -> None:
         """Follow the settings until cancelled."""
         while True:
-            for _ in range(LOOKS_PER_MACHINE):
+            for _ in range(POLLS_PER_INTERFACE_READ):
                 await sleep(POLL_SECONDS)
                 self.refresh_settings()
             self._machine = await to_thread.run_sync(self._read_machine)
@@ -89,7 +92,8 @@ class Settings:
 
     def refresh_settings(self) -> None:
         """Read the settings, and report changes."""
-        before, self._conditions = self._conditions, read_conditions()
+        before = self._conditions
+        self._conditions = read_conditions()
         was_nearly_full = self._is_nearly_full
         self._is_nearly_full = self._conditions.fills(EMPTIER if was_nearly_full else NEARLY_FULL)
         if self._is_nearly_full != was_nearly_full:
@@ -101,12 +105,13 @@ class Settings:
             self._changed()
 
 
-def subnet_devices(machine: Machine) -> tuple[str, ...]:
-    """Return the devices that are up and have a subnet, but for loopback: through these clients and backends come."""
+def subnet_interfaces(machine: Machine) -> tuple[str, ...]:
+    """Return the interfaces through which clients and backends may come: up, with a subnet, and not loopback."""
     return tuple(
-        device.name
-        for device in machine.interfaces
-        if device.is_up and (subnets := [own for own in device.addresses if own.network.prefixlen < own.max_prefixlen])
+        interface.name
+        for interface in machine.interfaces
+        if interface.is_up
+        and (subnets := [own for own in interface.addresses if own.network.prefixlen < own.max_prefixlen])
         if not subnets[0].is_loopback
     )
 

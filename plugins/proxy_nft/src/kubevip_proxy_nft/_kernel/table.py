@@ -36,20 +36,21 @@ TableT = TypeVar("TableT", bound=KeptTable)
 class Table(KeptTable):
     """The table of `kubevip_proxy_nft._rules.table`.
 
-    :param devices: the devices between which established connections pass through a flowtable, if the kernel has it.
+    :param devices: the interfaces between which established connections pass through a flowtable, if the kernel has it.
     :raises OSError: where there is no nf_tables.
     """
 
     def __init__(self, name: str, devices: Sequence[str] = ()) -> None:
         super().__init__(name, INET)
-        self._devices, self.has_flowtable = devices, False
+        self._interfaces = devices
+        self.has_flowtable = False
         self._orders = OrderSocket(INET)
         self._orders.use(self._secret)
         self._served: dict[IPAddress, set[object]] = {}  # the listeners that listen at each address
         self._can_refuse = True
 
     def serve(self, address: IPAddress, owner: object) -> None:
-        """Let the listeners at `address` have an effect, at once.
+        """Activate the listeners at `address` immediately.
 
         :raises OSError: when the order cannot be sent.
         """
@@ -59,7 +60,7 @@ class Table(KeptTable):
         self._order(address)
 
     def stop_serving(self, address: IPAddress, owner: object) -> None:
-        """Undo `serve`, at once if no other owner is left."""
+        """Undo `serve`. The address is deactivated immediately if no other owner is left."""
         if (owners := self._served.get(address)) is not None:
             owners -= {owner, None}
             if not owners:
@@ -89,7 +90,8 @@ class Table(KeptTable):
         super().adopt(described)
         self._orders.use(self._secret)
         self._served = {ip_address(address): {None} for address in described["served"]}
-        self._can_refuse, self.has_flowtable = described["can_refuse"], bool(self._devices)
+        self.has_flowtable = bool(self._interfaces)
+        self._can_refuse = described["can_refuse"]
         self._is_installed = self.has_flowtable == described["has_flowtable"]
 
     async def remove_unadopted(self) -> None:
@@ -118,7 +120,7 @@ class Table(KeptTable):
             self._can_refuse = True
         except OSError:
             log.warning("the kernel lacks nft_reject_inet: clients that get no backend may reach servers of this node")
-        if self._devices:
+        if self._interfaces:
             self._add_flowtable()
 
     def _install(self, changes: list[Change]) -> None:
@@ -131,10 +133,12 @@ class Table(KeptTable):
 
     def _add_flowtable(self) -> None:
         try:
-            self._netlink.commit(rules.install_flowtable(self.name, self._devices))
+            self._netlink.commit(rules.install_flowtable(self.name, self._interfaces))
             self.has_flowtable = True
         except OSError as error:
-            self._devices, self.has_flowtable = (), False  # tried and logged once
+            # tried and logged once
+            self._interfaces = ()
+            self.has_flowtable = False
             log.warning(
                 "the kernel has no flowtable (%s): established connections take their usual way; it needs the modules "
                 "nf_flow_table, nf_flow_table_inet and nft_flow_offload",
@@ -146,9 +150,9 @@ class Table(KeptTable):
 async def open_table(
     host: Host, devices: Sequence[str] = (), before: Mapping[str, Any] | None = None
 ) -> AsyncGenerator[Table]:
-    """Keep the table of an instance while the body runs; it is gone afterwards, also when the process dies.
+    """Maintain the table of an instance while the body runs. It is removed afterwards, even if the process dies.
 
-    So are the instance's tables of other families, which the body may keep with `keep_table`.
+    The same holds for the instance's tables of other families, which the body may maintain with `keep_table`.
 
     :param devices: see `Table`.
     :param before: the previous version's description of the table that it left at work.
@@ -173,7 +177,7 @@ async def keep_table(
         table = make()
     except OSError as error:
         raise ProxyError(explain(error)) from error
-    let_go = host.keep_open(table.fileno())  # to close it, the kernel waits for other programs' transactions
+    let_go = host.keep_open(table.fileno())  # closing it makes the kernel wait for other programs' transactions
     try:
         try:
             if before is not None and before["layout"] == LAYOUT:
@@ -196,7 +200,7 @@ async def keep_table(
 
 
 def cleanup(instance: str) -> Sequence[str]:
-    """Remove the tables that a dead process left, or that a saved firewall brought; return a line for each.
+    """Remove the tables that a dead process or a saved ruleset left behind. Return a line for each.
 
     :raises ProxyError: when the instance runs in this network namespace.
     """
@@ -209,7 +213,7 @@ def cleanup(instance: str) -> Sequence[str]:
 
 
 def lock_table(instance: str) -> socket.socket:
-    """Return a socket that locks the instance's table: two processes would write it again and again.
+    """Return a socket that locks the instance's table, because two processes would keep overwriting it.
 
     :raises ProxyError: when another process has the lock.
     """

@@ -1,4 +1,4 @@
-"""Makes both ends of a connection notice that this node has ended it."""
+"""Sends tickle ACKs, so that both peers of a connection notice quickly that this node has ended it."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     #: Tickles the connections of clients and those of backends.
-    Tell = Callable[[Sequence[bytes], Sequence[bytes]], Awaitable[None]]
+    SendTickles = Callable[[Sequence[bytes], Sequence[bytes]], Awaitable[None]]
 
 
 @asynccontextmanager
-async def open_tickles() -> AsyncGenerator[Tell]:
+async def open_tickles() -> AsyncGenerator[SendTickles]:
     """Yield a function that tickles connections, and repeats that later. Leaving waits for each first repeat.
 
     The first tickle may come before the next holder has the address, and then the client's answer is lost.
@@ -35,7 +35,7 @@ async def open_tickles() -> AsyncGenerator[Tell]:
                 await sleep(pause)
                 await send(work)
 
-    async def tell(clients: Sequence[bytes], backends: Sequence[bytes]) -> None:
+    async def send_tickles(clients: Sequence[bytes], backends: Sequence[bytes]) -> None:
         def work() -> None:
             tickle(clients)
             tickle(backends, FOR_SERVERS)
@@ -46,6 +46,6 @@ async def open_tickles() -> AsyncGenerator[Tell]:
 
     async with create_task_group() as tg:
         try:
-            yield tell
+            yield send_tickles
         finally:
             tg.cancel_scope.cancel()

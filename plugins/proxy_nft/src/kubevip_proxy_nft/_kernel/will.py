@@ -1,4 +1,4 @@
-"""The last will of the proxy: the keeper removes the table of a process that died. Standard library only."""
+"""The proxy's cleanup action: the keeper removes the tables of a process that died. Standard library only."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kubevip_netfilter.nftables import INET, IP, IP6, remove_table
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 FUNCTION = "kubevip_proxy_nft._kernel.will:withdraw"
-ORDER = 90  # after the addresses are silent
+ORDER = 90  # after the addresses have been withdrawn
 #: The proxy has a table of the same name in each.
 FAMILIES = {INET: "inet", IP: "ip", IP6: "ip6"}
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def withdraw(table: bytes) -> Iterator[None]:
-    """Remove the tables. The peers need not wait for that: their rules have no effect without the addresses.
+    """Remove the tables. Peers need not wait for this, because the rules have no effect without the addresses.
 
     :raises OSError: when the kernel refuses.
     """
@@ -31,6 +31,7 @@ def remove(netlink: NftablesSocket, table: str, family: int) -> bool:
 
     :raises OSError: when the kernel refuses.
     """
-    if is_there := netlink.has_table(family, table):
+    is_there = netlink.has_table(family, table)
+    if is_there:
         netlink.commit(remove_table(family, table))
     return is_there

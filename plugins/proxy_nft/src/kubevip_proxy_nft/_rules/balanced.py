@@ -36,9 +36,9 @@ class Balanced:
     sources: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients are let in; empty: all clients."""
     is_waiting: bool = False
-    """Whether the first check of a backend is under way: clients get no answer, so that they try again."""
+    """Whether a backend's first check is in progress. Packets are dropped meanwhile, so that clients retransmit."""
     former: frozenset[Target] = frozenset()
-    """Backends that get no new connections, whose bytes still count."""
+    """Backends that get no new connections, but whose bytes are still counted."""
 
     @property
     def versions(self) -> tuple[int, ...]:

@@ -1,9 +1,9 @@
 """The rules of nf_tables with which the table's chains handle a packet.
 
-Chains that draw a turn are called `draw4_at_tcp_random_10_all`: the version of IP, the place and the transport of their
-listeners, how they draw, among how many turns, and whose clients are let in. Listeners that agree in all of this share
-a chain. A listener whose backends take turns needs a counter, so it has a chain of its own, with its key behind that
-name.
+A selection chain picks a bucket for a new connection. Its name, such as `draw4_at_tcp_random_10_all`, encodes the IP
+version, the scope (`at` one address or `any`), the transport, the algorithm, the number of buckets, and whether all
+clients are allowed. Listeners that agree in all of these share a chain. A round robin listener needs its own counter,
+so it has its own chain, with its key appended to the name.
 
 nft(8) has to list and load every rule. So no rule looks up the result of a map, a rule that reads the ports of a
 connection names its transport first, and the ranges of `sources` have a set for each transport.
@@ -27,45 +27,46 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from ipaddress import IPv4Address, IPv6Address
 
-#: All nodes draw alike for a client address.
+#: A fixed hash seed, so that all nodes choose the same backend for a client address.
 SEED = 0x6B766970
 #: The chain of listeners that wait for a first check.
 WAITING = "waiting"
 
 
-def chain_that_draws(version: int, place: str, draws: str, turns: int, *, has_sources: bool, key: bytes) -> str:
+def selection_chain_name(version: int, scope: str, draws: str, buckets: int, *, has_sources: bool, key: bytes) -> str:
     """Return the name of the chain for a listener, whose key is `key`."""
-    name = f"draw{version}_{place}_{TRANSPORT_NAMES[key[0]]}_{draws}_{turns}_{'some' if has_sources else 'all'}"
+    name = f"draw{version}_{scope}_{TRANSPORT_NAMES[key[0]]}_{draws}_{buckets}_{'some' if has_sources else 'all'}"
     return f"{name}_{key.hex()}" if draws == "turns" else name
 
 
 def is_of_one_listener(chain: str) -> bool:
-    """Whether a chain that draws goes with its listener."""
+    """Return whether a selection chain belongs to a single listener, and is deleted with it."""
     return "_turns_" in chain
 
 
-def rules_that_draw(chain: str) -> Sequence[bytes]:
-    """Return the rules of a chain that draws: barred clients end here; others get a backend."""
-    return _rules_that_draw(*chain.removeprefix("draw").split("_")[:6])
+def selection_rules(chain: str) -> Sequence[bytes]:
+    """Return the rules of a selection chain. Clients outside the source ranges get no backend."""
+    return _selection_rules(*chain.removeprefix("draw").split("_")[:6])
 
 
 @cache
-def _rules_that_draw(ip: str, place: str, transport: str, draws: str, count: str, clients: str) -> Sequence[bytes]:
-    version, turns = int(ip), int(count)
+def _selection_rules(ip: str, scope: str, transport: str, draws: str, count: str, clients: str) -> Sequence[bytes]:
+    version = int(ip)
+    buckets = int(count)
     family = FAMILIES[version]
-    loads, word = _load_key(version, place)
+    loads, word = _load_key(version, scope)
     rules: list[bytes] = []
     if clients == "some":
-        key, last = _load_address_and_port(version, place, 0)
+        key, last = _load_address_and_port(version, scope, 0)
         key += to.load_payload(last, nft.NETWORK, family.source, family.size)
-        unknown = to.is_not_in(f"sources{version}_{place}_{transport}")
+        unknown = to.is_not_in(f"sources{version}_{scope}_{transport}")
         rules.append(to.is_ip(version) + key + unknown + nft.verdict(nft.ACCEPT))
     if draws == "source":
         drawn = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
-        drawn += to.digest(word, word + 1, family.size, turns, SEED)
+        drawn += to.digest(word, word + 1, family.size, buckets, SEED)
     else:
-        drawn = to.draw(word, turns, is_random=draws == "random")
-    leads = to.look_up(f"backends{version}_{place}", 0) + to.lead_to(family.protocol, 0, family.words)
+        drawn = to.draw(word, buckets, is_random=draws == "random")
+    leads = to.look_up(f"backends{version}_{scope}", 0) + to.lead_to(family.protocol, 0, family.words)
     return [*rules, to.is_ip(version) + loads + drawn + leads]
 
 
@@ -73,14 +74,14 @@ def rules_of_destinations() -> Iterator[bytes]:
     """Yield the rules that find the listener of a new connection."""
     yield ACCEPT_IN_A_COPY
     yield to.is_for_others() + nft.verdict(nft.ACCEPT)
-    for place in ("at", "any"):
+    for scope in ("at", "any"):
         for version in FAMILIES:
-            start = to.is_ip(version) + (_is_served(version) if place == "at" else b"")
-            yield start + _load_key(version, place)[0] + to.goes_by(f"listeners{version}_{place}")
+            start = to.is_ip(version) + (_is_served(version) if scope == "at" else b"")
+            yield start + _load_key(version, scope)[0] + to.goes_by(f"listeners{version}_{scope}")
 
 
 def order(address: IPv4Address | IPv6Address, *, is_served: bool) -> bytes:
-    """Return the order that puts an address into the set `served`, or takes it out."""
+    """Return the control packet payload that adds an address to the set `served`, or removes it."""
     return bytes((0, 0, address.version, is_served)) + address.packed
 
 
@@ -99,23 +100,23 @@ def rules_of_sources() -> Iterator[bytes]:
     yield ACCEPT_IN_A_COPY
     for (version, family), transport in product(FAMILIES.items(), TRANSPORTS):
         start = _is(version, transport)
-        for place in ("at", "any"):
-            key, word = _load_original_key(version, place)
-            yield start + key + to.is_in(f"forwarded{version}_{place}")
+        for scope in ("at", "any"):
+            key, word = _load_original_key(version, scope)
+            yield start + key + to.is_in(f"forwarded{version}_{scope}")
             ends = to.load_payload(word, nft.NETWORK, family.source, family.size)
             ends += to.load_payload(word + family.words, nft.NETWORK, family.destination, family.size)
-            yield start + key + ends + to.is_in(f"hairpins{version}_{place}") + to.masquerade()
-            if place == "any":
+            yield start + key + ends + to.is_in(f"hairpins{version}_{scope}") + to.masquerade()
+            if scope == "any":
                 key += _load_backend(version, word)
-            yield start + key + to.is_in(f"masquerade{version}_{place}") + to.masquerade()
+            yield start + key + to.is_in(f"masquerade{version}_{scope}") + to.masquerade()
 
 
 def rules_that_count(what: str, then: bytes) -> Iterator[bytes]:
     """Yield rules that count the packets of this table's connections in the sets `what`, and do `then` for them."""
-    for place, version, transport in product(("at", "any"), FAMILIES, TRANSPORTS):
-        loads, word = _load_original_key(version, place)
+    for scope, version, transport in product(("at", "any"), FAMILIES, TRANSPORTS):
+        loads, word = _load_original_key(version, scope)
         loads += _load_backend(version, word)
-        yield _is(version, transport) + loads + to.is_in(f"{what}{version}_{place}") + then
+        yield _is(version, transport) + loads + to.is_in(f"{what}{version}_{scope}") + then
 
 
 def rules_that_refuse() -> Iterator[bytes]:
@@ -142,24 +143,26 @@ def _load_backend(version: int, word: int) -> bytes:
     return address + to.load_answering(word + FAMILIES[version].words, to.CT_SOURCE_PORT)
 
 
-def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
+def _load_original_key(version: int, scope: str) -> tuple[bytes, int]:
     """Load a listener's key, as `_load_key` does, from the connection's first packet before its translation."""
-    loads, word = to.load_meta(0, nft.META_L4PROTO), 1
-    if place == "at":
+    loads = to.load_meta(0, nft.META_L4PROTO)
+    word = 1
+    if scope == "at":
         loads += to.load_original(word, to.CT_DESTINATION[version])
         word += FAMILIES[version].words
     return loads + to.load_original(word, to.CT_DESTINATION_PORT), word + 1
 
 
-def _load_key(version: int, place: str) -> tuple[bytes, int]:
+def _load_key(version: int, scope: str) -> tuple[bytes, int]:
     """Load the fields of a listener's key; return these expressions, and the next word."""
-    loads, word = _load_address_and_port(version, place, 1)
+    loads, word = _load_address_and_port(version, scope, 1)
     return to.load_meta(0, nft.META_L4PROTO) + loads, word
 
 
-def _load_address_and_port(version: int, place: str, word: int) -> tuple[bytes, int]:
-    family, loads = FAMILIES[version], b""
-    if place == "at":
+def _load_address_and_port(version: int, scope: str, word: int) -> tuple[bytes, int]:
+    family = FAMILIES[version]
+    loads = b""
+    if scope == "at":
         loads = to.load_payload(word, nft.NETWORK, family.destination, family.size)
         word += family.words
     return loads + to.load_payload(word, nft.TRANSPORT, 2, 2), word + 1

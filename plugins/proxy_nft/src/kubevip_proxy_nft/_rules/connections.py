@@ -20,9 +20,23 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_nft._rules.balanced import Balanced
 
-_ORIGINAL, _REPLY, _FILTER = 1, 2, 25  # of enum ctattr_type; _FILTER is checked by a test
-_DESTINATION_IP, _PROTOCOL, _DESTINATION_PORT = 1 << 1, 1 << 3, 1 << 5  # nf_internals.h: CTA_FILTER_F_CTA_...
-_ANSWER_FOLLOWS = struct.pack("=H", _REPLY | 0x8000)
+# linux/netfilter/nfnetlink_conntrack.h; a test checks _CTA_FILTER against the kernel.
+_CTA_TUPLE_ORIG = 1
+_CTA_TUPLE_REPLY = 2
+_CTA_FILTER = 25
+_CTA_FILTER_ORIG_FLAGS = 1
+_CTA_TUPLE_IP = 1
+_CTA_TUPLE_PROTO = 2
+_CTA_IP_V4_DST = 2
+_CTA_PROTO_NUM = 1
+_CTA_PROTO_DST_PORT = 3
+# net/netfilter/nf_internals.h
+_CTA_FILTER_F_CTA_IP_DST = 1 << 1
+_CTA_FILTER_F_CTA_PROTO_NUM = 1 << 3
+_CTA_FILTER_F_CTA_PROTO_DST_PORT = 1 << 5
+
+_NLA_F_NESTED = 0x8000
+_ANSWER_FOLLOWS = struct.pack("=H", _CTA_TUPLE_REPLY | _NLA_F_NESTED)
 
 #: An address and a port.
 End = tuple[IPv4Address | IPv6Address, int]
@@ -51,29 +65,31 @@ class Connection:
 
 def request(balanced: Balanced, version: int) -> bytes:
     """Encode the request for all connections to a listener; with IPv6 for its port at any address."""
-    flags = _PROTOCOL | _DESTINATION_PORT
+    flags = _CTA_FILTER_F_CTA_PROTO_NUM | _CTA_FILTER_F_CTA_PROTO_DST_PORT
     ip = b""
     # Until late in 2026 kernels compared addresses of IPv6 the wrong way round, and listed all others
     # ("ctnetlink: fix inverted IPv6 address match in dump filter").
     if balanced.address is not None and version == 4:
-        flags |= _DESTINATION_IP
-        ip = nested(1, attribute(2, balanced.address.packed))
-    proto = nested(2, attribute(1, bytes((balanced.transport,))), attribute(3, struct.pack("!H", balanced.port)))
-    filters = nested(_FILTER, attribute(1, struct.pack("=I", flags)))
-    return encode(GET, REQUEST | DUMP, version, nested(_ORIGINAL, ip, proto) + filters)
+        flags |= _CTA_FILTER_F_CTA_IP_DST
+        ip = nested(_CTA_TUPLE_IP, attribute(_CTA_IP_V4_DST, balanced.address.packed))
+    number = attribute(_CTA_PROTO_NUM, bytes((balanced.transport,)))
+    port = attribute(_CTA_PROTO_DST_PORT, struct.pack("!H", balanced.port))
+    proto = nested(_CTA_TUPLE_PROTO, number, port)
+    filters = nested(_CTA_FILTER, attribute(_CTA_FILTER_ORIG_FLAGS, struct.pack("=I", flags)))
+    return encode(GET, REQUEST | DUMP, version, nested(_CTA_TUPLE_ORIG, ip, proto) + filters)
 
 
 def ending(connection: Connection) -> bytes:
     """Encode the request that deletes a connection: its packets are translated no more."""
     version = connection.client[0].version
-    return encode(DELETE, REQUEST | ACK, version, nested(_ORIGINAL, connection.tuple_))
+    return encode(DELETE, REQUEST | ACK, version, nested(_CTA_TUPLE_ORIG, connection.tuple_))
 
 
-def place_of(body: bytes) -> tuple[bytes, bytes] | None:
+def read_keys(body: bytes) -> tuple[bytes, bytes] | None:
     """Return the listener and the backend of a connection, as the keys of the table have them.
 
-    There may be a hundred thousand, so this module reads the fields at the offsets that they have for TCP and UDP. None
-    for a connection with another layout, such as one in a zone of its own, which is not ours.
+    There may be 100,000 connections, so the fields are read at the fixed offsets that they have for TCP and UDP. Return
+    None for a connection with another layout, such as one in a conntrack zone, which belongs to another program.
     """
     size = address_size(body)
     answer = 48 + 2 * size
@@ -84,7 +100,8 @@ def place_of(body: bytes) -> tuple[bytes, bytes] | None:
         body[20 + size : 20 + 2 * size],
         body[44 + 2 * size : 46 + 2 * size],
     )
-    source, port = answer + 12, answer + 32 + 2 * size
+    source = answer + 12
+    port = answer + 32 + 2 * size
     return listener, body[source : source + size] + body[port : port + 2] + b"\0\0"
 
 
@@ -97,9 +114,11 @@ def listener_among(key: bytes, listeners: Collection[bytes]) -> bytes | None:
 
 
 def read(body: bytes) -> Connection:
-    """Return a connection, of which `place_of` is known."""
+    """Return a connection, of which `read_keys` is known."""
     size = address_size(body)
-    answer, transport, has_ended = 48 + 2 * size, transport_of(body), is_over(body)
+    answer = 48 + 2 * size
+    transport = transport_of(body)
+    has_ended = is_over(body)
 
     def end(address_at: int, port_at: int) -> End:
         return ip_address(body[address_at : address_at + size]), int.from_bytes(body[port_at : port_at + 2], "big")

@@ -1,8 +1,8 @@
-"""The tables for direct return, of the families ip and ip6: only these have `dup`, which sends a packet to a neighbour.
+"""The tables for DSR, of the families ip and ip6: only these have `dup`, which sends a packet to a neighbour.
 
     map listeners    transport, address and port of a listener -> the chain that handles its packets
     map pools        the same -> the number of its pool; listeners with the same targets share one
-    map backends     a pool and a turn -> the number of a backend; all nodes fill it alike
+    map backends     a pool and a bucket -> the number of a backend; all nodes fill it alike
     map addresses    a listener and such a number -> the address of each backend whose connections go on
     set connections  the same: counts new connections
     map members      a listener and a count from 0 -> the number of each of these backends
@@ -13,12 +13,12 @@
     map everybody    the same, and a count from 0 -> the address of a backend
     sets reached, refused, accepted    the answers to probes
 
-A packet goes to the backend of its flow. Without a flow, as on a node that has just got the address, a hash of the
-client chooses the turn, and every node comes to the same backend. So flows matter only after the backends have changed.
-A full set loses no more than that.
+A packet goes to the backend of its flow. If there is no flow, as on a node that has just got the virtual IP, a hash of
+the client picks the bucket, and every node picks the same backend. So flows matter only after the set of backends has
+changed, and a full set of flows affects only that case.
 
-The rules come after the fence and before connection tracking. They act wherever the address is on the machine. A node
-that is a backend itself tells a packet that another node passed on by its TTL, so no packet is passed on twice.
+The rules run after the fence and before connection tracking, on whichever node has the virtual IP. A node that is also
+a backend recognizes packets forwarded by another node by their TTL, so no packet is forwarded twice.
 
 nft(8) has to list and load every rule. It cannot use the result of a map in a key, so the number of the backend goes
 through the packet's mark, which is cleared before the packet leaves. Version 1.0.6 aborts at a rule that writes to a
@@ -51,23 +51,57 @@ if TYPE_CHECKING:
 
 #: After the fence and the reassembly of fragments (-400), before the table raw and connection tracking.
 PRIORITY = -350
-TURNS = 256
-#: The size of each set of flows. Programs that list the ruleset need a second for so many.
-MOST_FLOWS = 65_536
-#: Packets are passed on with this TTL. Hosts begin with 64, 128 or 255, so no client's packet comes with one near it.
-PASSED_HOPS, _LEAST_PASSED_HOPS = 190, 160
-#: How long a flow outlives its last packet, by transport; its first packet; and the client's FIN or RST.
-_FLOW_MS, _FIRST_MS, _CLOSED_MS = {"tcp": 3_600_000, "udp": 120_000}, 5_000, 60_000
-#: The sets for answers to probes: a reset for the ACK, a reset for the SYN, a SYN-ACK. A later one says more.
-ANSWERS, ANSWER_SECONDS = ("reached", "refused", "accepted"), 1.0
+BUCKETS = 256
+#: The capacity of each set of flows. Programs that list the ruleset need a second for this many.
+MAX_FLOWS = 65_536
+#: The TTL that marks forwarded packets. Hosts start with 64, 128 or 255, so no client packet arrives with a TTL near
+#: it.
+PASSED_HOPS = 190
+_MIN_PASSED_HOPS = 160
+#: How long a flow is kept after its last packet (by transport), after its first packet, and after the client's FIN or
+#: RST.
+_FLOW_MS = {"tcp": 3_600_000, "udp": 120_000}
+_FIRST_MS = 5_000
+_CLOSED_MS = 60_000
+#: The sets for probe replies: a RST for the ACK, a RST for the SYN, and a SYN-ACK. A later entry overrides an earlier
+#: one.
+ANSWERS = ("reached", "refused", "accepted")
+ANSWER_SECONDS = 1.0
 
-_FIN, _SYN, _RST = 0x01, 0x02, 0x04  # as in `segments`, which opens sockets and so cannot be imported here
-_PREROUTING, _OUTPUT = 0, 3
-_PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
+# as in `segments`, which opens sockets and so cannot be imported here
+_FIN = 0x01
+_SYN = 0x02
+_RST = 0x04
+_PREROUTING = 0
+_OUTPUT = 3
+# The type numbers of nft(8), which it needs to print the sets.
+_PROTOCOL = 12
+_PORT = 13
+_NUMBER = 4
+# linux/netfilter/nf_tables.h
+_NFT_REG_1 = 1
+_NFT_CMP_EQ = 0
+_NFT_CMP_NEQ = 1
+_NFTA_DATA_VALUE = 1
+_NFTA_META_KEY = 2
+_NFTA_META_SREG = 3
+_NFTA_SET_DATA_TYPE = 6
+_NFTA_SET_DATA_LEN = 7
+_NFTA_BITWISE_SREG = 1
+_NFTA_BITWISE_DREG = 2
+_NFTA_BITWISE_LEN = 3
+_NFTA_BITWISE_MASK = 4
+_NFTA_BITWISE_XOR = 5
+_NFTA_CMP_SREG = 1
+_NFTA_CMP_OP = 2
+_NFTA_CMP_DATA = 3
+#: The offset of the flags in the TCP header, and of the TTL or hop limit in the IP header.
+_TCP_FLAGS_AT = 13
 _HOPS_AT = {4: 8, 6: 7}
 #: ICMP and its type "destination unreachable"; ICMPv6 and that type, and "packet too big".
 _ERRORS = {4: (b"\x01", b"\x03", b"\x03"), 6: (b"\x3a", b"\x01", b"\x02")}
-_ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+_ACCEPT = nft.verdict(nft.ACCEPT)
+_DROP = nft.verdict(nft.DROP)
 _PASS = nft.verdict(nft.JUMP, "pass")
 
 
@@ -89,8 +123,14 @@ def elements_of(
     :param pool: the number of the pool that has its targets.
     :param kept: the backends whose connections go on, its targets among them.
     """
-    key, transport = key_of(balanced), TRANSPORT_NAMES[balanced.transport]
-    draws = "leaving" if is_leaving else "waiting" if balanced.is_waiting else balanced.draws
+    key = key_of(balanced)
+    transport = TRANSPORT_NAMES[balanced.transport]
+    if is_leaving:
+        draws = "leaving"
+    elif balanced.is_waiting:
+        draws = "waiting"
+    else:
+        draws = balanced.draws
     addresses = {key + number_of(it): it.packed for it in kept}
     return {
         "listeners": {key: f"direct_{transport}_{draws}_{'some' if balanced.sources else 'all'}_{_round_up(kept)}"},
@@ -102,16 +142,17 @@ def elements_of(
     }
 
 
-def elements_of_pool(pool: bytes, targets: Sequence[Target], turns: Sequence[int]) -> dict[str, Elements]:
-    """Return the elements of a pool. `turns` says which of the targets each turn has."""
+def elements_of_pool(pool: bytes, targets: Sequence[Target], buckets: Sequence[int]) -> dict[str, Elements]:
+    """Return the elements of a pool. `buckets` gives the index of the target of each bucket."""
     numbers = [number_of(target.address) for target in targets]
-    return {"backends": {pool + struct.pack("=I", turn): numbers[index] for turn, index in enumerate(turns)}}
+    return {"backends": {pool + struct.pack("=I", bucket): numbers[index] for bucket, index in enumerate(buckets)}}
 
 
 def elements_for_errors(address: bytes, backends: Collection[bytes]) -> dict[str, Elements]:
     """Return the elements by which `backends` get the errors of ICMP for an address.
 
-    Only the quoted packet names the connection, and nft(8) cannot load a rule that looks it up. So all get a copy.
+    Only the quoted packet identifies the connection, and nft(8) cannot load a rule that looks it up. So every backend
+    gets a copy.
     """
     return {
         "errors": {address: f"errors_{_round_up(backends)}"},
@@ -125,9 +166,10 @@ def _round_up(backends: Collection[object]) -> int:
 
 
 def order(flow: bytes, secret: bytes, *, is_added: bool) -> tuple[bytes, bytes]:
-    """Return the ends and the UDP datagram of the order that adds or deletes a flow, as `read_flows` yields it.
+    """Return the endpoints and the UDP datagram of the control packet that adds or deletes a flow.
 
-    The order has the addresses and ports of the flow in its headers: only there do they have the types of a key.
+    The packet carries the flow's addresses and ports in its headers, because only header fields have the types that a
+    set key needs. `flow` has the format that `read_flows` yields.
     """
     own, own_port, client, port = split_flow(flow)
     header = port + own_port + struct.pack("!HH", 24, 0)
@@ -147,7 +189,8 @@ def listener_of(flow: bytes) -> bytes:
 
 def read_flows(elements: bytes, transport: int, version: int) -> Iterator[bytes]:
     """Yield each listed element of a set of flows: a byte for the transport, and the key."""
-    at, end = 0, 12 + 2 * (to.FAMILIES[version].size + 4) + 4
+    at = 0
+    end = 12 + 2 * (to.FAMILIES[version].size + 4) + 4
     while at < len(elements):
         yield b"%c%b" % (transport, elements[at + 12 : at + end])
         at += struct.unpack_from("=H", elements, at)[0]
@@ -157,7 +200,8 @@ class DirectRules:
     """The sets and chains of the table for one version of IP."""
 
     def __init__(self, version: int) -> None:
-        self._version, self._family = version, to.FAMILIES[version]
+        self._version = version
+        self._family = to.FAMILIES[version]
         self._listener_words = 2 + self._family.words
         self._listener = to.load_meta(0, nft.META_L4PROTO) + self._load_end(1, is_client=False)
         self._flow = self._load_end(0, is_client=False) + self._load_end(1 + self._family.words, is_client=True)
@@ -165,7 +209,7 @@ class DirectRules:
         self._backend = self._listener + to.load_meta(self._listener_words, nft.META_MARK)
 
     def install(self, table: str, secret: bytes) -> list[Change]:
-        """Fill a new table with its sets and chains, without listeners. It takes the orders that have `secret`."""
+        """Fill a new table with its sets and chains, without listeners. It accepts control packets with `secret`."""
         protocol = self._family.protocol
         changes = [sets.add_set(protocol, table, *it) for it in self._sets()]
         takes = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
@@ -194,7 +238,8 @@ class DirectRules:
         if clients == "some":
             client = to.load_payload(1 + self._family.words, nft.NETWORK, self._family.source, self._family.size)
             rules.append(self._load_end(0, is_client=False) + client + to.is_not_in(f"sources_{transport}") + refuse)
-        follow, choose = nft.verdict(nft.JUMP, f"follow_{transport}"), self._choose(by_source=draws == "source")
+        follow = nft.verdict(nft.JUMP, f"follow_{transport}")
+        choose = self._choose(by_source=draws == "source")
         rules += [*self._pass_once(), choose + follow]
         rules += (to.put_mark(it) + self._backend + to.mark_by("members") + follow for it in range(int(count)))
         rules.append(to.put_mark(0))
@@ -223,9 +268,10 @@ class DirectRules:
             yield _has_flags(flag, flag) + answers + key + sets.change_set(sets.UPDATE, name) + _DROP
 
     def _pass_once(self) -> list[bytes]:
-        """Return the rules that leave a packet to this machine if a node has passed it on, and mark any other so."""
-        at, hops = _HOPS_AT[self._version], bytes((PASSED_HOPS,))
-        was_passed = nft.load(nft.NETWORK, at, 1) + nft.is_between(bytes((_LEAST_PASSED_HOPS,)), hops)
+        """Return the rules that deliver an already forwarded packet locally, and mark other packets as forwarded."""
+        at = _HOPS_AT[self._version]
+        hops = bytes((PASSED_HOPS,))
+        was_passed = nft.load(nft.NETWORK, at, 1) + nft.is_between(bytes((_MIN_PASSED_HOPS,)), hops)
         return [was_passed + _ACCEPT, to.put_hops(self._version, hops)]
 
     def _follow_flow(self, transport: str) -> Iterator[bytes]:
@@ -241,18 +287,23 @@ class DirectRules:
     def _choose(self, *, by_source: bool) -> bytes:
         """Mark the packet with the backend that the hash of its client chooses; end the rule if there is none."""
         family = self._family
-        client, length = self._load_end(2, is_client=True), family.size + 4
+        client = self._load_end(2, is_client=True)
+        length = family.size + 4
         if by_source:
-            client, length = to.load_payload(2, nft.NETWORK, family.source, family.size), family.size
+            client = to.load_payload(2, nft.NETWORK, family.source, family.size)
+            length = family.size
         pool = self._listener + to.mark_by("pools") + to.load_meta(0, nft.META_MARK)
-        return pool + client + to.digest(1, 2, length, TURNS, SEED) + to.mark_by("backends")
+        return pool + client + to.digest(1, 2, length, BUCKETS, SEED) + to.mark_by("backends")
 
     def _rules_for_orders(self) -> Iterator[bytes]:
         yield ACCEPT_IN_A_COPY
         for name, number in TRANSPORTS.items():
             for is_added in (False, True):
                 rule = load_word(INET, 0) + nft.equals(bytes((0, 0, number, is_added)))
-                rule += load_word(INET, 1) + nft.expression("meta", nft.number(2, nft.META_MARK), nft.number(3, 1))
+                rule += load_word(INET, 1)
+                rule += nft.expression(
+                    "meta", nft.number(_NFTA_META_KEY, nft.META_MARK), nft.number(_NFTA_META_SREG, _NFT_REG_1)
+                )
                 yield rule + self._change(sets.UPDATE if is_added else sets.DELETE, f"flows_{name}")
         yield _DROP
 
@@ -271,22 +322,25 @@ class DirectRules:
 
     def _sets(self) -> Iterator[tuple[str, int, int, int, bytes]]:
         """Yield name, type and length of the keys, flags and further attributes of each set."""
-        address, port, mark = (self._family.kind, self._family.size), (_PORT, 2), (nft.TYPE_MARK, 4)
-        listener, chain = [(_PROTOCOL, 1), address, port], (nft.TYPE_VERDICT, 0)
-        turn = [sets.OF_MARK, sets.OF_NUMBER]
+        address = (self._family.kind, self._family.size)
+        port = (_PORT, 2)
+        mark = (nft.TYPE_MARK, 4)
+        listener = [(_PROTOCOL, 1), address, port]
+        chain = (nft.TYPE_VERDICT, 0)
+        bucket = [sets.OF_MARK, sets.OF_NUMBER]
         yield _set("listeners", listener, chain)
         yield _set("pools", listener, mark, more=sets.of_marks())
-        yield _set("backends", [mark, (_NUMBER, 4)], mark, more=sets.typeof(turn, [sets.OF_MARK]))
+        yield _set("backends", [mark, (_NUMBER, 4)], mark, more=sets.typeof(bucket, [sets.OF_MARK]))
         yield _set("addresses", [*listener, mark], address)
         yield _set("members", [*listener, mark], mark, more=sets.of_marks())
         yield _set("connections", [*listener, mark], more=to.counts())
         yield _set("errors", [address], chain)
         yield _set("everybody", [address, mark], address)
         for name, milliseconds in (*((f"flows_{it}", ms) for it, ms in _FLOW_MS.items()), ("closed", _CLOSED_MS)):
-            more = sets.lasting(milliseconds) + sets.holding(MOST_FLOWS)
+            more = sets.lasting(milliseconds) + sets.holding(MAX_FLOWS)
             yield _set(name, [address, port, address, port, mark], None, sets.DYNAMIC, more)
         for name in ANSWERS:
-            more = sets.lasting(int(ANSWER_SECONDS * 1000)) + sets.holding(MOST_FLOWS)
+            more = sets.lasting(int(ANSWER_SECONDS * 1000)) + sets.holding(MAX_FLOWS)
             yield _set(name, [address, port, port], None, sets.DYNAMIC, more)
         for transport in TRANSPORTS:
             fields = [address, port, address]
@@ -299,7 +353,9 @@ def _set(
 ) -> tuple[str, int, int, int, bytes]:
     kinds, sizes = zip(*keys, strict=True)
     if value is not None:
-        flags, more = flags | nft.SET_MAP, nft.number(6, value[0]) + nft.number(7, value[1]) + more
+        data_type, data_length = value
+        flags = flags | nft.SET_MAP
+        more = nft.number(_NFTA_SET_DATA_TYPE, data_type) + nft.number(_NFTA_SET_DATA_LEN, data_length) + more
     return name, to.type_of(kinds), sum(size + -size % 4 for size in sizes), flags, more
 
 
@@ -309,8 +365,18 @@ def _is(transport: str) -> bytes:
 
 def _has_flags(mask: int, value: int | None) -> bytes:
     """End the rule unless the flags of TCP in `mask` are `value`; None: unless any of them is set."""
-    masks = nft.nested(4, attribute(1, bytes((mask,)))), nft.nested(5, attribute(1, b"\0"))
-    masked = nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, 1), *masks)
-    compared = nft.nested(3, attribute(1, bytes((value or 0,))))
-    is_so = nft.expression("cmp", nft.number(1, 1), nft.number(2, value is None), compared)
-    return _is("tcp") + nft.load(nft.TRANSPORT, 13, 1) + masked + is_so
+    masked = nft.expression(
+        "bitwise",
+        nft.number(_NFTA_BITWISE_SREG, _NFT_REG_1),
+        nft.number(_NFTA_BITWISE_DREG, _NFT_REG_1),
+        nft.number(_NFTA_BITWISE_LEN, 1),
+        nft.nested(_NFTA_BITWISE_MASK, attribute(_NFTA_DATA_VALUE, bytes((mask,)))),
+        nft.nested(_NFTA_BITWISE_XOR, attribute(_NFTA_DATA_VALUE, b"\0")),
+    )
+    compared = nft.expression(
+        "cmp",
+        nft.number(_NFTA_CMP_SREG, _NFT_REG_1),
+        nft.number(_NFTA_CMP_OP, _NFT_CMP_NEQ if value is None else _NFT_CMP_EQ),
+        nft.nested(_NFTA_CMP_DATA, attribute(_NFTA_DATA_VALUE, bytes((value or 0,)))),
+    )
+    return _is("tcp") + nft.load(nft.TRANSPORT, _TCP_FLAGS_AT, 1) + masked + compared

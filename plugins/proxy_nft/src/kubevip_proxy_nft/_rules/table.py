@@ -2,8 +2,8 @@
 
 The table is called `kubevip_balance_INSTANCE`, of the family inet. For each version of IP it has
 
-    map listeners4_at    transport, address and port of a listener -> the chain that draws a turn for it
-    map backends4_at     the same, and a turn -> a backend and its port
+    map listeners4_at    transport, address and port of a listener -> the chain that picks a bucket for it
+    map backends4_at     the same, and a bucket -> a backend and its port
     set sources4_at_tcp  address, port, and ranges of clients: the only clients that are let in, if any
     set masquerade4_at   transport, address and port, where backends answer to this machine
     set hairpins4_at     the same, and a backend's address twice: without masquerade, a backend that is its own client
@@ -17,9 +17,9 @@ has the backends, too, and `ports` is not needed. A connection costs the same ho
 change sends only the elements that differ. Packets of connections that began are translated by the kernel's connection
 tracking: they survive every change.
 
-A node that stands by has all of that in the kernel, too. A listener at an address has an effect only while the address
-is in the set `served4`, which orders change without a transaction (`kubevip_netfilter.nftables_orders`), and only for
-traffic to this machine. So a node that loses an address stops balancing for it at once.
+A standby node has all of these in the kernel too. A listener on an address is active only while the address is in the
+set `served4`, and only for traffic to this machine. Control packets ("orders", see `kubevip_netfilter.nftables_orders`)
+change that set without a transaction. So a node that loses an address stops balancing for it immediately.
 
 A saved copy of the table balances nothing; `kubevip_netfilter.nftables_writer` says how.
 """
@@ -52,13 +52,35 @@ if TYPE_CHECKING:
 DESTINATION_PRIORITY = -110
 #: Before kube-proxy and `iptables -t nat` (100), for the same reason.
 SOURCE_PRIORITY = 90
-_PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
-_FLOWTABLE, _NEWFLOWTABLE, _INGRESS = "established", 22, 0  # NFT_MSG_NEWFLOWTABLE, NF_NETDEV_INGRESS
+_PREROUTING = 0
+_INPUT = 1
+_FORWARD = 2
+_OUTPUT = 3
+_POSTROUTING = 4
+_FLOWTABLE = "established"
+# linux/netfilter/nf_tables.h, linux/netfilter.h
+_NFT_MSG_NEWFLOWTABLE = 22
+_NF_NETDEV_INGRESS = 0
+_NFTA_CHAIN_TABLE = 1
+_NFTA_CHAIN_NAME = 3
+_NFTA_SET_DATA_TYPE = 6
+_NFTA_SET_DATA_LEN = 7
+_NFTA_DEVICE_NAME = 1
+_NFTA_FLOW_TABLE_NAME = 1
+_NFTA_FLOWTABLE_TABLE = 1
+_NFTA_FLOWTABLE_NAME = 2
+_NFTA_FLOWTABLE_HOOK = 3
+_NFTA_FLOWTABLE_HOOK_NUM = 1
+_NFTA_FLOWTABLE_HOOK_PRIORITY = 2
+_NFTA_FLOWTABLE_HOOK_DEVS = 3
 #: Before connection tracking, and before any firewall.
 _ORDERS_PRIORITY = -400
 #: After all translations, when the answering end is known.
 COUNTING_PRIORITY = -90
-_PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
+# The type numbers of nft(8), which it needs to print the sets.
+_PROTOCOL = 12
+_PORT = 13
+_NUMBER = 4
 _ACCEPT = nft.verdict(nft.ACCEPT)
 
 
@@ -79,15 +101,21 @@ def table_name(instance: str) -> str:
 
 
 def install(table: str, secret: bytes) -> list[Change]:
-    """Fill a new table with its sets and chains, without listeners. It takes the orders that have `secret`."""
+    """Fill a new table with its sets and chains, without listeners. It accepts control packets with `secret`."""
     changes: list[Change] = []
     for title, keys, data, more in _sets():
-        flags = nft.SET_MAP if data else nft.SET_INTERVAL | nft.SET_FIELDS if title.startswith("sources") else 0
+        if data:
+            flags = nft.SET_MAP
+        elif title.startswith("sources"):
+            flags = nft.SET_INTERVAL | nft.SET_FIELDS
+        else:
+            flags = 0
         values = b""
         if data == _CHAIN:
-            values = nft.number(6, nft.TYPE_VERDICT) + nft.number(7, 0)
+            values = nft.number(_NFTA_SET_DATA_TYPE, nft.TYPE_VERDICT) + nft.number(_NFTA_SET_DATA_LEN, 0)
         elif data:
-            values = nft.number(6, to.type_of(kind for kind, _ in data)) + nft.number(7, _length(data))
+            values = nft.number(_NFTA_SET_DATA_TYPE, to.type_of(kind for kind, _ in data))
+            values += nft.number(_NFTA_SET_DATA_LEN, _length(data))
         key_type = to.type_of(kind for kind, _ in keys)
         changes.append(sets.add_set(INET, table, title, key_type, _length(keys), flags, values + more))
     for version, family in to.FAMILIES.items():
@@ -120,12 +148,18 @@ def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
 
     It takes in the connections of this table only: those that Docker or kube-proxy translate still pass their rules.
     """
-    hooked = nft.nested(3, *(nft.text(1, device) for device in devices))
-    hook = nft.nested(3, nft.number(1, _INGRESS), nft.number(2, 0), hooked)
-    offload = nft.expression("flow_offload", nft.text(1, _FLOWTABLE))
+    hooked = nft.nested(_NFTA_FLOWTABLE_HOOK_DEVS, *(nft.text(_NFTA_DEVICE_NAME, interface) for interface in devices))
+    hook = nft.nested(
+        _NFTA_FLOWTABLE_HOOK,
+        nft.number(_NFTA_FLOWTABLE_HOOK_NUM, _NF_NETDEV_INGRESS),
+        nft.number(_NFTA_FLOWTABLE_HOOK_PRIORITY, 0),
+        hooked,
+    )
+    names = nft.text(_NFTA_FLOWTABLE_TABLE, table) + nft.text(_NFTA_FLOWTABLE_NAME, _FLOWTABLE)
+    offload = nft.expression("flow_offload", nft.text(_NFTA_FLOW_TABLE_NAME, _FLOWTABLE))
     rules = [to.is_translated() + rule for rule in chains.rules_that_count("bytes", offload + _ACCEPT)]
     return [
-        Change(INET, _NEWFLOWTABLE, nft.CREATE, nft.text(1, table) + nft.text(2, _FLOWTABLE) + hook),
+        Change(INET, _NFT_MSG_NEWFLOWTABLE, nft.CREATE, names + hook),
         *nft.add_chain(INET, table, _FLOWTABLE, rules, nft.hook("filter", _FORWARD, 0)),
     ]
 
@@ -141,9 +175,12 @@ class TransactionDraft:
         table: str,
         chains: Iterable[str],
         family: int = INET,
-        rules_of: Callable[[str], Iterable[bytes]] = chains.rules_that_draw,
+        rules_of: Callable[[str], Iterable[bytes]] = chains.selection_rules,
     ) -> None:
-        self._table, self.chains, self._family, self._rules_of = table, set(chains), family, rules_of
+        self._table = table
+        self.chains = set(chains)
+        self._family = family
+        self._rules_of = rules_of
         self._new_chains: list[Change] = []
         self._old_chains: dict[str, None] = {}
         self.size = 0
@@ -154,7 +191,8 @@ class TransactionDraft:
     def replace(self, before: Mapping[str, Elements], after: Mapping[str, Elements]) -> None:
         """Replace the elements `before` of one listener by `after`."""
         for title in before.keys() | after.keys():
-            old, new = before.get(title, {}), after.get(title, {})
+            old = before.get(title, {})
+            new = after.get(title, {})
             self.size += len(old) + len(new)
             for key, value in old.items():
                 if key not in new or new[key] != value:
@@ -178,7 +216,8 @@ class TransactionDraft:
         changes = [*self._new_chains, *self._elements(nft.DELSETELEM, self._gone)]
         for chain in self._old_chains:
             self.chains.discard(chain)
-            changes.append(Change(self._family, nft.DELCHAIN, 0, nft.text(1, self._table) + nft.text(3, chain)))
+            names = nft.text(_NFTA_CHAIN_TABLE, self._table) + nft.text(_NFTA_CHAIN_NAME, chain)
+            changes.append(Change(self._family, nft.DELCHAIN, 0, names))
         return [*changes, *self._elements(nft.NEWSETELEM, self._added)]
 
     def _elements(self, kind: int, found: Mapping[str, Elements]) -> Iterator[Change]:
@@ -189,41 +228,41 @@ class TransactionDraft:
 def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence[int]]) -> dict[str, Elements]:
     """Return the elements of each set that `balanced` needs.
 
-    :param order: says which of the targets each of the turns has.
+    :param order: returns the index of the target of each bucket.
     """
     found: dict[str, Elements] = {}
-    place = "any" if balanced.address is None else "at"
+    scope = "any" if balanced.address is None else "at"
     key = key_of(balanced)
     for version in balanced.versions:
         targets = [target for target in balanced.targets if target.address.version == version]
         if balanced.address is not None:
             found[f"ports{version}_at"] = {key: None}
-        found[f"forwarded{version}_{place}"] = {key: None}
+        found[f"forwarded{version}_{scope}"] = {key: None}
         if balanced.is_waiting:
-            found[f"listeners{version}_{place}"] = {key: chains.WAITING}
+            found[f"listeners{version}_{scope}"] = {key: chains.WAITING}
         if not targets:
             continue
         ends = [end_of(target.address, target.port) for target in targets]
-        turns = order(targets)
-        chain = chains.chain_that_draws(
-            version, place, balanced.draws, len(turns), has_sources=bool(balanced.sources), key=key
+        buckets = order(targets)
+        chain = chains.selection_chain_name(
+            version, scope, balanced.draws, len(buckets), has_sources=bool(balanced.sources), key=key
         )
-        found[f"listeners{version}_{place}"] = {key: chain}
-        found[f"backends{version}_{place}"] = {
-            key + struct.pack("=I", turn): ends[index] for turn, index in enumerate(turns)
+        found[f"listeners{version}_{scope}"] = {key: chain}
+        found[f"backends{version}_{scope}"] = {
+            key + struct.pack("=I", bucket): ends[index] for bucket, index in enumerate(buckets)
         }
         if balanced.sources:
-            found[f"sources{version}_{place}_{TRANSPORT_NAMES[balanced.transport]}"] = sources_of(balanced, version)
+            found[f"sources{version}_{scope}_{TRANSPORT_NAMES[balanced.transport]}"] = sources_of(balanced, version)
         if balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
-            found[f"masquerade{version}_{place}"] = dict.fromkeys(keys)
-        else:  # it would drop a packet that comes from its own address
-            found[f"hairpins{version}_{place}"] = dict.fromkeys(key + target.address.packed * 2 for target in targets)
+            found[f"masquerade{version}_{scope}"] = dict.fromkeys(keys)
+        else:  # a backend would drop a packet that comes from its own address
+            found[f"hairpins{version}_{scope}"] = dict.fromkeys(key + target.address.packed * 2 for target in targets)
     counters: dict[str, dict[bytes, None]] = {}
     for target in (*balanced.targets, *balanced.former):
         counted = key + end_of(target.address, target.port)
         for title in ("connections", "bytes"):
-            counters.setdefault(f"{title}{target.address.version}_{place}", {})[counted] = None
+            counters.setdefault(f"{title}{target.address.version}_{scope}", {})[counted] = None
     return {**found, **counters}
 
 
@@ -257,10 +296,8 @@ def read_elements(described: Mapping[str, Mapping[str, str | dict[str, str] | No
 
 def _ranges(networks: Iterable[IPv4Network | IPv6Network], version: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield the first and the last address of each range of a version; none meets another."""
-    old, new = (
-        (it for it in networks if isinstance(it, IPv4Network)),
-        (it for it in networks if isinstance(it, IPv6Network)),
-    )
+    old = (it for it in networks if isinstance(it, IPv4Network))
+    new = (it for it in networks if isinstance(it, IPv6Network))
     for network in collapse_addresses(old) if version == 4 else collapse_addresses(new):
         yield network.network_address.packed, network.broadcast_address.packed
 
@@ -285,23 +322,24 @@ _CHAIN: _Fields = ((nft.TYPE_VERDICT, 0),)
 def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
     """Yield name, keys, data and further attributes of each set; a set that is no map has no data."""
     for version, family in to.FAMILIES.items():
-        address, port = (family.kind, family.size), (_PORT, 2)
-        for place, key in (("at", [(_PROTOCOL, 1), address, port]), ("any", [(_PROTOCOL, 1), port])):
+        address = (family.kind, family.size)
+        port = (_PORT, 2)
+        for scope, key in (("at", [(_PROTOCOL, 1), address, port]), ("any", [(_PROTOCOL, 1), port])):
             ends = [*key, address, port]
-            yield f"listeners{version}_{place}", key, _CHAIN, b""
+            yield f"listeners{version}_{scope}", key, _CHAIN, b""
             end = [sets.OF_ADDRESS[version], sets.OF_PORT]
-            typeof = sets.typeof([sets.OF_TRANSPORT, *(end if place == "at" else end[1:]), sets.OF_NUMBER], end)
-            yield f"backends{version}_{place}", [*key, (_NUMBER, 4)], (address, port), typeof
+            typeof = sets.typeof([sets.OF_TRANSPORT, *(end if scope == "at" else end[1:]), sets.OF_NUMBER], end)
+            yield f"backends{version}_{scope}", [*key, (_NUMBER, 4)], (address, port), typeof
             for transport in TRANSPORTS:
                 fields = [*key[1:], address]
-                yield f"sources{version}_{place}_{transport}", fields, (), to.fields_of(size for _, size in fields)
-            yield f"masquerade{version}_{place}", key if place == "at" else ends, (), b""
-            yield f"hairpins{version}_{place}", [*key, address, address], (), b""
-            yield f"forwarded{version}_{place}", key, (), to.counts()
-            if place == "at":
+                yield f"sources{version}_{scope}_{transport}", fields, (), to.fields_of(size for _, size in fields)
+            yield f"masquerade{version}_{scope}", key if scope == "at" else ends, (), b""
+            yield f"hairpins{version}_{scope}", [*key, address, address], (), b""
+            yield f"forwarded{version}_{scope}", key, (), to.counts()
+            if scope == "at":
                 yield f"ports{version}_at", key, (), b""
             for title in ("connections", "bytes"):
-                yield f"{title}{version}_{place}", ends, (), to.counts()
+                yield f"{title}{version}_{scope}", ends, (), to.counts()
 
 
 def _length(fields: _Fields) -> int:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _CHUNK_BYTES = 64 << 10
 
 #: The most bytes that may wait to be sent to a worker that does not read.
-MOST_UNSENT_BYTES = 32 << 20
+MAX_UNSENT_BYTES = 32 << 20
 
 
 class LinkError(Exception):
@@ -28,7 +28,7 @@ class LinkError(Exception):
 
 
 class Link:
-    """Sends messages at once if the socket takes them, else later; owns `channel`.
+    """The connection to a worker. Sends messages immediately if possible, and buffers them otherwise. Owns `channel`.
 
     :param rest: the start of an incomplete message that another process has read.
     """
@@ -59,17 +59,19 @@ class Link:
         """Send `message` with `sockets`, which the caller may close afterwards; never blocks."""
         if self._is_closed:
             return
-        data, fds = memoryview(encode(message)), tuple(opened.fileno() for opened in sockets)
+        data = memoryview(encode(message))
+        fds = tuple(opened.fileno() for opened in sockets)
         if not self._unsent:
             sent = self._try(data, fds)
             if sent == len(data):
                 return
             if sent:
-                data, fds = data[sent:], ()
+                data = data[sent:]
+                fds = ()
         self._unsent.append((data, tuple(map(os.dup, fds))))
         self._unsent_bytes += len(data)
         self._wake.set()
-        if self._unsent_bytes > MOST_UNSENT_BYTES:
+        if self._unsent_bytes > MAX_UNSENT_BYTES:
             self.shut()  # the worker does not read: `receive` ends, and it is replaced
 
     def _try(self, data: memoryview, fds: tuple[int, ...]) -> int:
@@ -117,7 +119,7 @@ class Link:
             try:
                 messages = self._decoder.feed(data)
             except ValueError as error:
-                raise LinkError(f"it speaks nonsense: {error}") from error
+                raise LinkError(f"it sent an invalid message: {error}") from error
             for message in messages:
                 on_message(message)
 

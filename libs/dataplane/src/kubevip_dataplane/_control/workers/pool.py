@@ -1,4 +1,4 @@
-"""The worker processes of one proxy instance: started when it opens, replaced when they end, gone when it closes."""
+"""Supervises the worker processes of one proxy instance: starts them, restarts them after a crash, and stops them."""
 
 from __future__ import annotations
 
@@ -13,11 +13,17 @@ from kubevip import Backoff, Handover, Latest
 from kubevip.errors import ProxyError
 from kubevip_dataplane._control.files import Files
 from kubevip_dataplane._control.names import Names
+from kubevip_dataplane._control.problem_log import ProblemLog
 from kubevip_dataplane._control.reserved_ports import ReservedPorts
-from kubevip_dataplane._control.troubles import TroubleLog
 from kubevip_dataplane._control.workers.link import Link, LinkError
 from kubevip_dataplane._control.workers.predecessors import Predecessors
-from kubevip_dataplane._control.workers.spawn import ASK_SECONDS, REST_SECONDS, Liveness, WorkerProcess, show_status
+from kubevip_dataplane._control.workers.spawn import (
+    IDLE_PING_SECONDS,
+    PING_SECONDS,
+    Liveness,
+    WorkerProcess,
+    show_status,
+)
 
 if TYPE_CHECKING:
     import socket
@@ -36,14 +42,17 @@ FEW_LISTENERS = 10
 #: How long a worker may take to end after its connection was closed, before it is killed.
 END_SECONDS = 1.0
 
-#: The pause before an ended worker is replaced: none at first, then doubling from the first value up to the second.
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
+#: The delay before a worker is restarted. The first restart is immediate; then the delay doubles from
+#: FIRST_PAUSE_SECONDS up to LONGEST_PAUSE_SECONDS.
+FIRST_PAUSE_SECONDS = 0.5
+LONGEST_PAUSE_SECONDS = 30.0
 
-#: A worker that lived this long did not fail at its start: the pauses begin anew.
+#: A worker that ran for this long started successfully, so the restart backoff is reset.
 GOOD_LIFE_SECONDS = 60.0
 
-#: After so many short lives in a row the pool counts as broken, until a worker has lived for `STEADY_SECONDS`.
-CRASHES, STEADY_SECONDS = 3, 10.0
+#: After this many early exits in a row the pool is broken, until a worker has run for `STEADY_SECONDS`.
+CRASHES = 3
+STEADY_SECONDS = 10.0
 
 
 class HostedListener(Protocol):
@@ -63,14 +72,15 @@ class HostedListener(Protocol):
         """Note that worker `index` ended, with all its connections."""
 
     def describe(self) -> Message | None:
-        """Return the state that `Predecessors` needs of this listener; None if there is nothing to go on with."""
+        """Return the state that `Predecessors` needs after a handover; None if there is nothing to hand over."""
 
 
 class Worker:
     """One slot of the pool, which has one process at a time."""
 
     def __init__(self, pool: WorkerPool, index: int) -> None:
-        self._pool, self._index = pool, index
+        self._pool = pool
+        self._index = index
         self._scope = CancelScope(shield=True)  # outlives a cancellation, until `stop` ends it
         self._process: WorkerProcess | None = None
         self.link: Link | None = None
@@ -86,13 +96,13 @@ class Worker:
         return self._process.pid if self._process is not None else None
 
     def send(self, message: Message, sockets: Sequence[socket.socket] = ()) -> None:
-        """Send `message` if there is a process; otherwise the listeners are about to get `lost`."""
+        """Send `message` if the process is running. If it is not, the listeners are notified through `lost`."""
         self._has_sent.set()
         if self.link is not None:
             self.link.send(message, sockets)
 
-    def kill(self, why: str = "it did not obey") -> None:
-        """End the process at once, and with it all connections in it; another one takes its place."""
+    def kill(self, why: str = "it did not complete a command in time") -> None:
+        """Kill the process, which ends all its connections. A new process replaces it."""
         if self._process is not None:
             self._why_killed = f"killed: {why}"
             self._process.kill()
@@ -111,7 +121,8 @@ class Worker:
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
         """Keep a process running until `stop` is called; reports the start after the first attempt to start one."""
-        backoff, pause = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), 0.0
+        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        pause = 0.0
         ends = 0
         reason = self._begin()
         task_status.started()
@@ -122,7 +133,8 @@ class Worker:
                     reason = await self._serve_process(self._process, self.link)
                 if current_time() - began >= GOOD_LIFE_SECONDS:
                     backoff.reset()
-                    pause, ends = 0.0, 0
+                    pause = 0.0
+                    ends = 0
                 ends += 1
                 if ends >= CRASHES:
                     self._pool.set_failure(self._index, f"its workers keep ending ({reason})")
@@ -140,7 +152,8 @@ class Worker:
         except OSError as error:
             return f"cannot be started: {error.strerror or error}"
         self.link = Link(self._process.channel)
-        self._liveness, self._why_killed = Liveness(), ""
+        self._liveness = Liveness()
+        self._why_killed = ""
         logger.info("worker started index=%d pid=%d", self._index, self._process.pid)
         for hosted in tuple(self._pool.hosted.values()):
             if (opening := hosted.opening(self._index)) is not None:
@@ -179,12 +192,12 @@ class Worker:
 
     async def _watch(self, process: WorkerProcess, link: Link) -> None:
         """Ping the process, and kill it when it stops answering: it hangs, or was stopped."""
-        while self._liveness.ask(process.waited_seconds()):
+        while self._liveness.count_ping(process.waited_seconds()):
             link.send({"do": "ping"})
             self._has_sent = Event()
-            await sleep(ASK_SECONDS)
+            await sleep(PING_SECONDS)
             if not self._pool.hosted:
-                with move_on_after(REST_SECONDS):
+                with move_on_after(IDLE_PING_SECONDS):
                     await self._has_sent.wait()
         self.kill("it did not answer any more")
 
@@ -213,9 +226,11 @@ class WorkerPool:
         *,
         state_dir: Path | None = None,
     ) -> None:
-        self.command, self.rng = tuple(command), rng
+        self.command = tuple(command)
+        self.rng = rng
         self.predecessors = Predecessors(before)
-        self.names, self.troubles = Names(state_dir), TroubleLog()
+        self.names = Names(state_dir)
+        self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
         self.reserved_ports = ReservedPorts()
         self.files = Files(inherited.get("pem"))
@@ -232,7 +247,8 @@ class WorkerPool:
     def set_failure(self, index: int, reason: str) -> None:
         """Record why worker `index` keeps ending; "": it works again."""
         self._failures[index] = reason
-        before, self.failure = self.failure, next(filter(None, self._failures.values()), "")
+        before = self.failure
+        self.failure = next(filter(None, self._failures.values()), "")
         if self.failure != before:
             for callback in tuple(self.on_failure.values()):
                 callback()
@@ -244,7 +260,7 @@ class WorkerPool:
 
     @property
     def has_many_listeners(self) -> bool:
-        """Whether one more listener is not worth a line in the log: hundreds may come with one takeover."""
+        """Whether there are too many listeners to log each one, because a failover may open hundreds."""
         return len(self.hosted) >= FEW_LISTENERS
 
     has_many_tenants = has_many_listeners  # "tenant" is the released word for a hosted listener
@@ -269,14 +285,14 @@ class WorkerPool:
         self.hosted.pop(tenant.name, None)
 
     def hand_over(self) -> Handover:
-        """Return the state that the next version of kubevip needs to let these workers end their work.
+        """Return the state that the next version of kubevip needs to adopt these workers and drain them.
 
         :raises BlockingIOError: while a message waits to be sent.
         """
         older, listeners = self.predecessors.describe(first_index=len(self.workers))
         links = [*((worker.pid, worker.link) for worker in self.workers), *older]
         if any(link is not None and not link.is_idle for _, link in links):
-            raise BlockingIOError("a worker of the proxy takes no messages now")
+            raise BlockingIOError("a worker of the proxy is not reading its messages")
         workers = [
             None if link is None else {"pid": pid, "channel": link.fileno(), "rest": link.rest.hex()}
             for pid, link in links
@@ -318,7 +334,7 @@ async def open_pool(
         tg.start_soon(pool.names.run)
         tg.start_soon(pool.files.run)
         tg.start_soon(pool.reserved_ports.run)
-        tg.start_soon(pool.troubles.run)
+        tg.start_soon(pool.problem_log.run)
         tg.start_soon(pool.predecessors.run)
         try:
             if before is not None:  # the old workers serve meanwhile

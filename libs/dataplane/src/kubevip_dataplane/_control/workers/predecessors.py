@@ -1,8 +1,9 @@
 """The workers of the previous version of kubevip: their listeners are adopted, their connections drain.
 
-Old and new workers accept from the same sockets for a moment, so no client is refused. When a new one is at work, the
-old one stops accepting and lets its connections drain. It still learns of removed and failed backends, and its
-connections still count. So the messages `close`, `closed`, `backends` and `health` of `_messages` may only grow.
+Old and new workers briefly accept from the same sockets, so no client is refused. Once a new worker is ready, the old
+worker stops accepting and drains its connections. The old worker is still told about removed and failed backends, and
+its connections are still counted. Because two releases talk to each other here, the messages `close`, `closed`,
+`backends` and `health` may gain fields but must not lose any.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: After the first time, listeners that were not adopted are closed. The second is how long a finished worker may take
-#: to end.
-ADOPTION_SECONDS, END_SECONDS = 30.0, 1.0
+#: Old listeners that are not adopted within ADOPTION_SECONDS are closed. A drained worker has END_SECONDS to exit.
+ADOPTION_SECONDS = 30.0
+END_SECONDS = 1.0
 
 #: Address and port. The checks of a listener's backends count as a listener without a port.
 Endpoint = tuple[str | None, int | None]
@@ -73,7 +74,7 @@ class Predecessors:
     def __init__(self, before: Handover | None) -> None:
         self._workers: dict[int, _Worker] = {}
         self._listeners: list[tuple[Endpoint, _Listener]] = []
-        self._news: set[Endpoint] = set()
+        self._changed_endpoints: set[Endpoint] = set()
         self._results: dict[str, dict[str, str]] = {}
         self._on_report: dict[Endpoint, Callable[[], None]] = {}
         if before is None:
@@ -102,16 +103,16 @@ class Predecessors:
         if any(self._of(listener)):
             self._on_report[_endpoint(listener)] = changed
 
-    def results(self, question: str) -> Mapping[str, str]:
-        """Return the previous version's results of the checks that ask `question`, by backend; "": it passed."""
-        return self._results.get(question, {})
+    def results(self, fingerprint: str) -> Mapping[str, str]:
+        """Return the previous version's results for the check with this fingerprint, by backend; "" means passed."""
+        return self._results.get(fingerprint, {})
 
     def reports(self, listener: Listener) -> list[OldReport]:
         """Return the connections of `listener` that the old workers still have."""
         return [it for old in self._of(listener) for index, it in old.reports.items() if index in old.open_in]
 
     def describe(self, first_index: int) -> tuple[list[tuple[int, Link]], list[Message]]:
-        """Return these workers and their listeners for yet another version, numbered from `first_index` on."""
+        """Return these workers and their listeners for the next handover. Workers are numbered from `first_index`."""
         numbers = {index: number for number, index in enumerate(self._workers, first_index)}
         listeners: list[Message] = [
             {
@@ -129,12 +130,13 @@ class Predecessors:
         return [(it.pid, it.link) for it in self._workers.values()], listeners
 
     def adopt_sockets(self, listener: Listener, count: int) -> tuple[socket.socket, ...]:
-        """Return the old listening sockets of `listener`, if there are `count`; then clients notice no change.
+        """Return the old listening sockets of `listener` if there are `count`, so that clients notice nothing.
 
-        With another number of workers the old ones stop listening, and the port is free.
+        If the number of workers has changed, the old sockets are closed instead, which frees the port.
         """
         for old in self._of(listener):
-            sockets, old.sockets = old.sockets, ()
+            sockets = old.sockets
+            old.sockets = ()
             if len(sockets) == count:
                 return sockets
             if sockets:
@@ -156,7 +158,7 @@ class Predecessors:
                 self._close(old, _seconds_left(old), index, keeps_idle=True)  # or an early version would check again
 
     def close(self, listener: Listener, drain_seconds: float) -> None:
-        """Let all old workers end the connections of `listener` after so long at most."""
+        """Tell all old workers to end the connections of `listener` after at most `drain_seconds`."""
         for old in self._of(listener):
             self._close(old, drain_seconds)
 
@@ -174,7 +176,7 @@ class Predecessors:
         """Run until every old worker has ended."""
         if not self._workers and not self._listeners:
             return
-        logger.info("%d workers of the version before end their connections", len(self._workers))
+        logger.info("%d workers of the previous version are draining their connections", len(self._workers))
         async with create_task_group() as tg:
             for index, worker in tuple(self._workers.items()):
                 tg.start_soon(self._follow_worker, index, worker)
@@ -224,8 +226,8 @@ class Predecessors:
         self._workers[index].link.shut()
 
     def _of(self, listener: Listener) -> Iterator[_Listener]:
-        place = _endpoint(listener)
-        return (old for there, old in tuple(self._listeners) if there == place)
+        endpoint = _endpoint(listener)
+        return (old for there, old in tuple(self._listeners) if there == endpoint)
 
     def _close(
         self, old: _Listener, drain_seconds: float, only: int | None = None, *, keeps_idle: bool = False
@@ -238,29 +240,31 @@ class Predecessors:
             )
 
     def _note_health(self, message: Message, index: int) -> None:
-        traffic = {key: (counts[0], 0, 0) for key, counts in message.get("traffic", {}).items()}  # counters begin anew
+        # The cumulative counters restart after an upgrade.
+        traffic = {key: (counts[0], 0, 0) for key, counts in message.get("traffic", {}).items()}
         for endpoint, old in self._listeners:
             if old.name == message["id"] and index in old.open_in:
                 old.reports[index] = OldReport(int(message["connections"]), traffic)
-                self._news.add(endpoint)
+                self._changed_endpoints.add(endpoint)
 
     async def _pass_reports_on(self) -> None:
         """Report the changes of many listeners together, for as long as there are old workers."""
-        while self._workers or self._news:
+        while self._workers or self._changed_endpoints:
             await sleep(END_SECONDS / 2)
-            news, self._news = self._news, set()
-            async for endpoint in in_turns(news & self._on_report.keys()):
+            changed = self._changed_endpoints
+            self._changed_endpoints = set()
+            async for endpoint in in_turns(changed & self._on_report.keys()):
                 self._on_report[endpoint]()
         self._on_report.clear()
 
     def _note_closed(self, name: str, index: int) -> None:
-        for each in tuple(self._listeners):
-            if each[1].name == name:
-                each[1].open_in.discard(index)
-                self._news.add(each[0])
-                if not each[1].open_in:
-                    each[1].closed.set()
-                    self._listeners.remove(each)
+        for endpoint, old in tuple(self._listeners):
+            if old.name == name:
+                old.open_in.discard(index)
+                self._changed_endpoints.add(endpoint)
+                if not old.open_in:
+                    old.closed.set()
+                    self._listeners.remove((endpoint, old))
 
 
 def _endpoint(listener: Listener) -> Endpoint:

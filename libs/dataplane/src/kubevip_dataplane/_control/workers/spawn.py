@@ -1,11 +1,11 @@
 """Starts and ends worker processes.
 
-Not `anyio.open_process`: on one of its backends that starts children from a pool thread, and the kernel's notice of a
-parent's death (PR_SET_PDEATHSIG) is about the thread that made the child.
+This module avoids `anyio.open_process`, because one anyio backend starts children from a pool thread, and
+PR_SET_PDEATHSIG fires when the thread that created the child exits.
 
-A worker's silence is counted in pings, not in time: after this process or the whole machine was frozen, only one ping
-is unanswered. On an overloaded machine a healthy worker may not get a processor; the kernel reports how long it has
-waited for one.
+A hung worker is detected by counting unanswered pings, not elapsed time, so a freeze of this process or of the whole
+machine costs only one ping. On an overloaded machine a healthy worker may not get a CPU, so the time that it has waited
+for a CPU is taken into account.
 """
 
 from __future__ import annotations
@@ -29,16 +29,17 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 0.05
 
 
-#: The pause between two pings, and a longer one while no client can miss the worker, as on a node that stands by.
-ASK_SECONDS, REST_SECONDS = 0.25, 5.0
+#: The ping interval, and a longer interval for a worker without listeners, as on a standby node.
+PING_SECONDS = 0.25
+IDLE_PING_SECONDS = 5.0
 
-#: So many pings in a row may have no answer. A worker at full load answers within milliseconds.
-MOST_UNANSWERED = 2
+#: The maximum number of unanswered pings in a row. A worker at full load answers within milliseconds.
+MAX_UNANSWERED = 2
 
-#: The same while the worker waits for a processor, and for a worker that has not answered yet: on an SD card an
-#: interpreter takes its time to start.
-MOST_WHILE_WAITING = 20
-MOST_AT_FIRST = 120
+#: Higher limits apply while the worker waits for a CPU, and before its first answer, because an interpreter starts
+#: slowly from an SD card.
+MAX_UNANSWERED_WITHOUT_CPU = 20
+MAX_UNANSWERED_AT_START = 120
 
 
 class WorkerProcess:
@@ -65,7 +66,7 @@ class WorkerProcess:
                 raise
             finally:
                 signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        self._ran = ""  # its time on a processor, as last read
+        self._ran = ""  # its time on a CPU, as last read
         self._pidfd: int | None = None
         with contextlib.suppress(OSError, AttributeError):
             self._pidfd = os.pidfd_open(self._process.pid)
@@ -76,15 +77,16 @@ class WorkerProcess:
         return self._process.pid
 
     def waited_seconds(self) -> float | None:
-        """Return how long the process has waited for a processor so far; None where the kernel does not report it.
+        """Return how long the process has waited for a CPU so far; None where the kernel does not report it.
 
-        The kernel adds a wait only when it is over. So the result is None, too, for a process that is ready to run and
-        has not run since the last call.
+        The kernel accounts for a wait only after it has ended. So the result is also None for a process that is
+        runnable but has not run since the last call.
         """
         try:
             with open(f"/proc/{self._process.pid}/schedstat", encoding="ascii") as file:
                 ran, waited = file.read().split()[:2]  # Documentation/scheduler/sched-stats.rst
-            has_run, self._ran = ran != self._ran, ran
+            has_run = ran != self._ran
+            self._ran = ran
             return int(waited) / 1e9 if has_run or not self._is_runnable() else None
         except (OSError, IndexError, ValueError):
             return None
@@ -124,17 +126,17 @@ class Liveness:
 
     def __init__(self) -> None:
         self._unanswered = self._unanswered_waiting = 0
-        self._most = MOST_AT_FIRST
+        self._limit = MAX_UNANSWERED_AT_START
         self._waited_seconds = 0.0
 
-    def ask(self, waited_seconds: float | None) -> bool:
+    def count_ping(self, waited_seconds: float | None) -> bool:
         """Count a ping that is about to be sent; return False when too many are unanswered.
 
-        :param waited_seconds: how long the worker has waited for a processor since it began; None: unknown.
+        :param waited_seconds: how long the worker has waited for a CPU since it began; None: unknown.
         """
-        if self._unanswered >= self._most or self._unanswered_waiting >= max(self._most, MOST_WHILE_WAITING):
+        if self._unanswered >= self._limit or self._unanswered_waiting >= max(self._limit, MAX_UNANSWERED_WITHOUT_CPU):
             return False
-        if waited_seconds is None or waited_seconds - self._waited_seconds > ASK_SECONDS / 2:
+        if waited_seconds is None or waited_seconds - self._waited_seconds > PING_SECONDS / 2:
             self._unanswered_waiting += 1
         else:
             self._unanswered += 1
@@ -144,4 +146,4 @@ class Liveness:
     def record_answer(self) -> None:
         """Record an answer."""
         self._unanswered = self._unanswered_waiting = 0
-        self._most = MOST_UNANSWERED
+        self._limit = MAX_UNANSWERED

@@ -13,12 +13,15 @@ from typing import Literal, NamedTuple
 _SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _HEAD = struct.Struct("!12sBBH")
 _PORTS = struct.Struct("!HH")
-_LOCAL, _PROXY = 0x20, 0x21  # version 2, and the command
-_TCP4, _TCP6 = 0x11, 0x21
+# version 2, and the command
+_LOCAL = 0x20
+_PROXY = 0x21
+_TCP4 = 0x11
+_TCP6 = 0x21
 
 #: Longest header that is read: of version 1 as above, of version 2 with its addresses and some extensions.
-MOST_BYTES = 1024
-_MOST_LINE_BYTES = 107
+MAX_BYTES = 1024
+_MAX_LINE_BYTES = 107
 
 _line = re.compile(
     rb"PROXY (?:UNKNOWN[^\r\n]*|TCP([46]) ([0-9A-Fa-f.:]+) ([0-9A-Fa-f.:]+) ([0-9]{1,5}) ([0-9]{1,5}))\r\n"
@@ -29,7 +32,7 @@ _MAPPED = bytes(10) + b"\xff\xff"
 
 
 class Origin(NamedTuple):
-    """A header that was received. `source` and `target` are an address and a port each; None: it names no client."""
+    """A received PROXY header. `source` and `target` are (address, port), or None if it names no client."""
 
     header: bytes
     source: tuple[str, int] | None = None
@@ -38,8 +41,8 @@ class Origin(NamedTuple):
     def pass_on(self, version: Literal["v1", "v2"]) -> bytes:
         """Return the header for the next hop.
 
-        In its own version the header is unchanged, with all extensions. The result is empty if the header names no
-        client.
+        If `version` is that of the received header, the header is forwarded unchanged, with all extensions. The result
+        is empty if the header names no client.
         """
         if self.source is None or self.target is None:
             return b""
@@ -70,12 +73,13 @@ def decode_header(data: bytes) -> Origin | None:
         return _decode_binary(data)
     line = _line(data)
     if line is None:
-        if b"\n" in data or len(data) >= _MOST_LINE_BYTES or not data.startswith(b"PROXY "[: len(data)]):
+        if b"\n" in data or len(data) >= _MAX_LINE_BYTES or not data.startswith(b"PROXY "[: len(data)]):
             raise ValueError("no PROXY header")
         return None
     if line[1] is None:
         return Origin(line[0])
-    source, target = (line[2].decode(), int(line[4])), (line[3].decode(), int(line[5]))
+    source = (line[2].decode(), int(line[4]))
+    target = (line[3].decode(), int(line[5]))
     for host, port in (source, target):
         if (":" in host) != (line[1] == b"6") or not _packed(host) or port > 65535:
             raise ValueError("a PROXY header with an address of the other family, or a port above 65535")
@@ -87,7 +91,7 @@ def _decode_binary(data: bytes) -> Origin | None:
         return None
     _, command, family, length = _HEAD.unpack_from(data)
     size = _HEAD.size + length
-    if command not in (_LOCAL, _PROXY) or size > MOST_BYTES:
+    if command not in (_LOCAL, _PROXY) or size > MAX_BYTES:
         raise ValueError("a PROXY header that is not understood")
     if len(data) < size:
         return None

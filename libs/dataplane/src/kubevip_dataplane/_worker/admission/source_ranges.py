@@ -26,7 +26,10 @@ class SourceRanges:
         return bool(self._networks)
 
     def has(self, host: str) -> bool:
-        """Return whether a client is let in whose address, as accept(2) gives it, is `host`; False for other text."""
+        """Return whether the client address `host`, as accept(2) returns it, is allowed.
+
+        Invalid text is not allowed.
+        """
         if not self._networks:
             return True
         try:
@@ -37,7 +40,7 @@ class SourceRanges:
 
 
 def _number(address: str) -> tuple[int, int]:
-    """Return the length of an address in bytes, and its number; of an IPv4 address also where it is written as IPv6."""
+    """Return the length in bytes and the integer value of an address. An IPv4-mapped address counts as IPv4."""
     address = address.partition("%")[0]
     if "." in address:
         address = address.removeprefix("::ffff:")

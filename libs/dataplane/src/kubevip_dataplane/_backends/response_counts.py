@@ -9,7 +9,7 @@ from operator import add
 class Tally:
     """The responses of one backend, or of the proxy itself.
 
-    :param bounds: of the buckets of latency, in seconds, rising.
+    :param bounds: the upper bounds of the latency buckets, in seconds, in ascending order.
     """
 
     __slots__ = ("_bounds", "_by_digit", "_by_latency", "_seconds")
@@ -21,7 +21,7 @@ class Tally:
         self._seconds = 0.0
 
     def count(self, status: int, seconds: float) -> None:
-        """Count a response whose head came `seconds` after that of its request."""
+        """Count a response whose headers arrived `seconds` after the headers of its request."""
         self._by_digit[status // 100] += 1
         self._by_latency[bisect_left(self._bounds, seconds)] += 1
         self._seconds += seconds

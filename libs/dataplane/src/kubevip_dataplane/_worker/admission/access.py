@@ -1,4 +1,4 @@
-"""Decides which accepted connections become clients: by `sourceRanges`, and after the PROXY header where one is due."""
+"""Filters accepted connections: reads the PROXY header if one is expected, and applies `sourceRanges`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
+from kubevip_dataplane._worker.admission.proxy_protocol import MAX_BYTES, decode_header
 from kubevip_dataplane._worker.sockets import reset_on_close
 
 if TYPE_CHECKING:
@@ -35,14 +35,16 @@ class Admission:
         proxies: SourceRanges,
         admit: Callable[[Socket, str, Origin | None], None],
     ) -> None:
-        self._loop, self._admit = loop, admit
+        self._loop = loop
+        self._admit = admit
         self.set_ranges(source_ranges, proxies)
         self.readers: set[HeaderReader] = set()
         """The connections whose header is still to come."""
 
     def set_ranges(self, source_ranges: SourceRanges, proxies: SourceRanges) -> None:
-        """Judge new connections by these networks."""
-        self._source_ranges, self._proxies = source_ranges, proxies
+        """Filter new connections by these networks."""
+        self._source_ranges = source_ranges
+        self._proxies = proxies
         self.is_open = not source_ranges and not proxies
         """Whether every connection is admitted at once, so that `enter` can be skipped."""
 
@@ -51,16 +53,16 @@ class Admission:
         if self._proxies and self._proxies.has(host):
             self.readers.add(HeaderReader(self._loop, sock, host, self._on_header))
         else:
-            self._judge(sock, host, None)
+            self._admit_or_reset(sock, host, None)
 
     def _on_header(self, reader: HeaderReader, origin: Origin | None) -> None:
         self.readers.discard(reader)
         if origin is None:
             reader.sock.close()
         else:
-            self._judge(reader.sock, reader.host if origin.source is None else origin.source[0], origin)
+            self._admit_or_reset(reader.sock, reader.host if origin.source is None else origin.source[0], origin)
 
-    def _judge(self, sock: Socket, host: str, origin: Origin | None) -> None:
+    def _admit_or_reset(self, sock: Socket, host: str, origin: Origin | None) -> None:
         if self._source_ranges.has(host):
             self._admit(sock, host, origin)
         else:
@@ -74,13 +76,16 @@ class Admission:
 
 
 class HeaderReader:
-    """Reads the header, and no byte behind it; then `done` gets the header, or None for a wrong one."""
+    """Reads exactly the PROXY header, and then calls `done` with it, or with None if it is invalid."""
 
     def __init__(
         self, loop: Loop, sock: Socket, host: str, done: Callable[[HeaderReader, Origin | None], None]
     ) -> None:
-        self.sock, self.host = sock, host
-        self._loop, self._fd, self._done = loop, sock.fileno(), done
+        self.sock = sock
+        self.host = host
+        self._loop = loop
+        self._fd = sock.fileno()
+        self._done = done
         self._is_over = False
         loop.add(self._fd, self, select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET)
         loop.call_at(loop.now + HEADER_SECONDS, lambda: self._end(None))
@@ -88,7 +93,7 @@ class HeaderReader:
     def on_events(self, events: int) -> None:
         """Read the header, if it is complete."""
         try:
-            data = self.sock.recv(MOST_BYTES, socket.MSG_PEEK)
+            data = self.sock.recv(MAX_BYTES, socket.MSG_PEEK)
             origin = decode_header(data) if data else None
             if origin is not None:
                 self.sock.recv(len(origin.header))

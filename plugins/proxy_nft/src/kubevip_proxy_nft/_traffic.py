@@ -1,6 +1,6 @@
 """The traffic of a listener's backends since it began to listen.
 
-The kernel's counters begin anew with its table. Pure.
+The kernel's counters restart when the table is recreated, so this module accumulates them. It does no I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._kernel.counters import Counted
 
 
-class Tally:
+class TrafficCounter:
     """Adds up repeated readings of the counters, by the keys of backends."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class Tally:
         """Connections of all backends, removed backends included."""
         self._forwarded = self._not_forwarded = 0
         self.stuck: frozenset[bytes] = frozenset()
-        """The backends that got the latest new connections, if none of these left this machine."""
+        """The backends that were chosen for the latest connections, if none of those connections was forwarded."""
 
     @property
     def connections(self) -> int:
@@ -43,16 +43,21 @@ class Tally:
         if counts == self._counts:
             return False
         self._counts = counts
-        read, totals = self._read, self._totals
-        self._read, self._totals, self._open = {}, {}, {}
+        read = self._read
+        totals = self._totals
+        self._read = {}
+        self._totals = {}
+        self._open = {}
         chosen: set[bytes] = set()
         for key, counted in counts.items():
             if key == FORWARDED:
                 continue
-            before, total = read.get(key, (0, 0)), totals.get(key, (0, 0))
+            before = read.get(key, (0, 0))
+            total = totals.get(key, (0, 0))
             now = counted.accepted, counted.transferred_bytes
             more = [new - old if new >= old else new for old, new in zip(before, now, strict=True)]
-            self._read[key], self._totals[key] = now, (total[0] + more[0], total[1] + more[1])
+            self._read[key] = now
+            self._totals[key] = (total[0] + more[0], total[1] + more[1])
             self._open[key] = counted.connections
             self.accepted += more[0]
             if more[0]:
@@ -61,13 +66,14 @@ class Tally:
         return True
 
     def _compare(self, forwarded: int, chosen: set[bytes]) -> None:
-        """Update `stuck`. A connection that begins between the readings of the two counters is forwarded too early."""
+        """Update `stuck`. A connection that starts between the two counter reads is counted as forwarded first."""
         not_forwarded = self.accepted - forwarded
         if forwarded != self._forwarded:
             self.stuck = frozenset()
         elif not_forwarded > self._not_forwarded:
             self.stuck = frozenset(chosen)
-        self._forwarded, self._not_forwarded = forwarded, max(0, not_forwarded)
+        self._forwarded = forwarded
+        self._not_forwarded = max(0, not_forwarded)
 
     def of(self, backend: bytes, *, has_bytes: bool) -> Traffic:
         """Return the traffic of one backend.

@@ -1,6 +1,6 @@
-"""Keeps the last addresses of names on the disk, for a process that starts while the resolver is away.
+"""Saves resolved addresses on disk, for a process that starts while the DNS server is unreachable.
 
-Each name has a file of its own, with an address on each line, so several proxies share the folder without a lock.
+Each name has a file of its own, with an address on each line, so several proxies share the directory without a lock.
 """
 
 from __future__ import annotations
@@ -22,36 +22,38 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: An unchanged answer is saved again after the first time; a start removes the files that are older than the second.
-RENEW_SECONDS, OLDEST_SECONDS = 86_400.0, 30 * 86_400.0
+#: An unchanged result is saved again after RENEW_SECONDS. At startup, files older than OLDEST_SECONDS are removed.
+RENEW_SECONDS = 86_400.0
+OLDEST_SECONDS = 30 * 86_400.0
 
 T = TypeVar("T")
 
 
-class SavedAnswers:
-    """The files in `folder`; None: nothing is saved. A disk that fails costs only the saved answers."""
+class SavedAddresses:
+    """The saved addresses in `directory`; with None, nothing is saved. Disk errors are logged and otherwise ignored."""
 
-    def __init__(self, folder: Path | None) -> None:
-        self._folder, self._limiter = folder, CapacityLimiter(1)
+    def __init__(self, directory: Path | None) -> None:
+        self._directory = directory
+        self._limiter = CapacityLimiter(1)
         self._written: dict[str, tuple[Sequence[str], float]] = {}
 
     async def load(self, name: str) -> Sequence[str]:
         """Return the saved addresses of `name`; none if the file is missing or damaged."""
 
-        def read(folder: Path) -> list[str]:
-            return [str(ip_address(line)) for line in _file(folder, name).read_text("ascii").split()]
+        def read(directory: Path) -> list[str]:
+            return [str(ip_address(line)) for line in _file(directory, name).read_text("ascii").split()]
 
         return await self._in_thread(read) or ()
 
     async def save(self, name: str, addresses: Sequence[str]) -> None:
         """Save the addresses of `name`, if they have changed; without any, remove its file."""
 
-        def write(folder: Path) -> None:
+        def write(directory: Path) -> None:
             if addresses:
-                folder.mkdir(mode=0o700, exist_ok=True)
-                save_file(_file(folder, name), "".join(f"{it}\n" for it in addresses).encode(), sync=False)
+                directory.mkdir(mode=0o700, exist_ok=True)
+                save_file(_file(directory, name), "".join(f"{it}\n" for it in addresses).encode(), sync=False)
             else:
-                _file(folder, name).unlink(missing_ok=True)
+                _file(directory, name).unlink(missing_ok=True)
 
         written, at = self._written.get(name, (None, 0.0))
         if written != addresses or time() - at > RENEW_SECONDS:
@@ -61,8 +63,8 @@ class SavedAnswers:
     async def remove_old(self) -> None:
         """Remove the files of names that no process has looked up for long."""
 
-        def remove(folder: Path) -> None:
-            for file in folder.iterdir():
+        def remove(directory: Path) -> None:
+            for file in directory.iterdir():
                 with suppress(OSError):
                     if time() - file.stat().st_mtime > OLDEST_SECONDS:
                         file.unlink()
@@ -70,14 +72,14 @@ class SavedAnswers:
         await self._in_thread(remove)
 
     async def _in_thread(self, work: Callable[[Path], T]) -> T | None:
-        if self._folder is None:
+        if self._directory is None:
             return None
         try:
-            return await to_thread.run_sync(work, self._folder, abandon_on_cancel=True, limiter=self._limiter)
+            return await to_thread.run_sync(work, self._directory, abandon_on_cancel=True, limiter=self._limiter)
         except (OSError, ValueError) as error:
-            logger.debug("saved addresses cannot be used folder=%s reason=%r", self._folder, str(error))
+            logger.debug("saved addresses cannot be used directory=%s reason=%r", self._directory, str(error))
             return None
 
 
-def _file(folder: Path, name: str) -> Path:
-    return folder / sha256(name.encode()).hexdigest()[:32]  # a name is the user's text, and may have a slash
+def _file(directory: Path, name: str) -> Path:
+    return directory / sha256(name.encode()).hexdigest()[:32]  # a name is the user's text, and may have a slash

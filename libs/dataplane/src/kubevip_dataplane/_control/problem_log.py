@@ -1,7 +1,8 @@
-"""Logs which listeners make their clients wait or turn them away, and when that is over.
+"""Logs when listeners start to delay or reject clients, and when they recover.
 
-A listener at its limit takes a client for each one that leaves, so it has a trouble every other moment: it is over when
-it has been away for a while. Listeners that have the same trouble at the same time share one line.
+A listener at its connection limit accepts a client whenever another leaves, so its problem comes and goes all the time.
+Therefore a problem only ends after it has been absent for a while. Listeners that have the same problem at the same
+time share one log line.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: For so long is waited whether others have the same trouble.
+#: How long to wait for other listeners with the same problem before logging it.
 GATHER_SECONDS = 0.1
 
-#: A trouble is over when it has been away for so long.
+#: A problem has ended when it has been absent for this long.
 QUIET_SECONDS = 5.0
 
-#: So many listeners are named; more are counted.
-MOST_NAMED = 3
+#: The maximum number of listeners that a log line names. The rest are only counted.
+MAX_NAMED = 3
 
 
 @define(kw_only=True)
-class _Trouble:
+class _Problem:
     problem: str
     since: float
     is_logged: bool = False
@@ -44,42 +45,42 @@ class _Trouble:
         return None if self.away_since is None else self.away_since + QUIET_SECONDS
 
 
-class Troubles:
-    """The troubles of listeners, by their names in the log. Decides what to say; does not read the clock."""
+class ProblemTracker:
+    """Tracks the problems of listeners and decides which lines to log. The caller passes in the time."""
 
     def __init__(self) -> None:
-        self._known: dict[str, _Trouble] = {}
+        self._known: dict[str, _Problem] = {}
 
     def follow(self, listener: str, problem: str, now: float) -> bool:
-        """Record the problem of `listener`, "": nothing; return whether there is something to tell later."""
+        """Record the problem of `listener` ("" for none). Return whether a log line may become due."""
         known = self._known.get(listener)
         if not problem:
             if known is None or known.away_since is not None:
                 return False
             known.away_since = now
         elif known is None or known.problem != problem:
-            self._known[listener] = _Trouble(problem=problem, since=now if known is None else known.since)
+            self._known[listener] = _Problem(problem=problem, since=now if known is None else known.since)
         else:
             known.away_since = None
         return True
 
     def forget(self, listener: str) -> None:
-        """Leave out a listener that is closed."""
+        """Forget a listener that was closed."""
         self._known.pop(listener, None)
 
     def due(self, now: float) -> Iterator[tuple[int, str]]:
         """Yield level and text of the log lines that are due."""
         begun: defaultdict[str, list[str]] = defaultdict(list)
         over: defaultdict[int, list[str]] = defaultdict(list)
-        for listener, trouble in tuple(self._known.items()):
-            if trouble.due_at is None or trouble.due_at > now:
+        for listener, state in tuple(self._known.items()):
+            if state.due_at is None or state.due_at > now:
                 continue
-            if not trouble.is_logged:
-                trouble.is_logged = True
-                begun[trouble.problem].append(listener)
-            elif trouble.away_since is not None:
+            if not state.is_logged:
+                state.is_logged = True
+                begun[state.problem].append(listener)
+            elif state.away_since is not None:
                 del self._known[listener]
-                over[max(1, round(trouble.away_since - trouble.since))].append(listener)
+                over[max(1, round(state.away_since - state.since))].append(listener)
         for problem, listeners in begun.items():
             yield logging.WARNING, f"{_named(listeners)}: {problem}"
         for seconds, listeners in over.items():
@@ -91,32 +92,32 @@ class Troubles:
 
 
 def _named(listeners: Sequence[str]) -> str:
-    return f"listener{'s' if len(listeners) > 1 else ''} {list_some(listeners, MOST_NAMED)}"
+    return f"listener{'s' if len(listeners) > 1 else ''} {list_some(listeners, MAX_NAMED)}"
 
 
 @define(eq=False)
-class TroubleLog:
-    """Writes the log of troubles while `run` runs."""
+class ProblemLog:
+    """Logs the problems of listeners while `run` is running."""
 
-    _troubles: Troubles = field(factory=Troubles, init=False)
+    _problems: ProblemTracker = field(factory=ProblemTracker, init=False)
     _changed: Event = field(factory=Event, init=False)
 
     def follow(self, listener: str, problem: str) -> None:
-        """Record the problem of `listener`, "": nothing."""
-        if self._troubles.follow(listener, problem, current_time()):
+        """Record the problem of `listener`; "" means that it has none."""
+        if self._problems.follow(listener, problem, current_time()):
             self._changed.set()
 
     def forget(self, listener: str) -> None:
-        """Leave out a listener that is closed."""
-        self._troubles.forget(listener)
+        """Forget a listener that was closed."""
+        self._problems.forget(listener)
 
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
-            next_at = self._troubles.next_at()
+            next_at = self._problems.next_at()
             with move_on_after(None if next_at is None else max(next_at - current_time(), 0.0)):
                 await self._changed.wait()
             await sleep(GATHER_SECONDS)
             self._changed = Event()
-            for level, said in self._troubles.due(current_time()):
-                logger.log(level, "%s", said)
+            for level, text in self._problems.due(current_time()):
+                logger.log(level, "%s", text)

@@ -1,4 +1,4 @@
-"""The open connections of one listener: which backends have some, and when they have to end."""
+"""Tracks which backends of a listener may have open connections, and ends those connections after the drain time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 #: How often a listener checks whether its draining connections are over.
 POLL_SECONDS = 0.2
-#: How often it checks whether a backend that has left the answer for its name still has connections.
+#: How often it checks whether a backend that DNS no longer returns still has connections.
 NAMED_SECONDS = 60.0
 
 #: A backend for the next version: its address, its port, and the name that led to it.
@@ -32,8 +32,8 @@ def read_backends(described: Iterable[Described]) -> dict[End, Backend]:
     return {(ip_address(ip), port): Backend(address=ip, port=port, host=host) for ip, port, host in described}
 
 
-class Endings:
-    """Ends the connections to the port of `balanced` when it is time.
+class Drainer:
+    """Ends the connections of the listener `balanced` whose backends were removed or are down.
 
     :param settle: returns when the kernel has the listener's newest rules.
     :param before: the backends that the previous version gave connections.
@@ -46,48 +46,52 @@ class Endings:
         settle: Callable[[], Awaitable[None]],
         before: Iterable[Described] = (),
     ) -> None:
-        self._closer, self._balanced, self._settle = closer, balanced, settle
-        self.had = read_backends(before)
+        self._closer = closer
+        self._balanced = balanced
+        self._settle = settle
+        self.used_backends = read_backends(before)
         """The backends that may have connections."""
         self._ends_at: dict[End, float] = {}  # when the connections to some of them end
-        self._spared: set[End] = set()  # those among them whose connections are only looked for then
+        self._spared: set[End] = set()  # backends whose connections are only checked at that time, not ended
         self._may_have_refused = False
         self._drains_until = -math.inf
         self._has_changed = Event()
 
     def describe(self) -> list[Described]:
-        """Return `had` for the next version."""
-        return [(str(address), port, backend.host) for (address, port), backend in self.had.items()]
+        """Return `used_backends` for the next version."""
+        return [(str(address), port, backend.host) for (address, port), backend in self.used_backends.items()]
 
     def plan(
         self,
         used: Mapping[End, Backend],
         known: Collection[End],
         closing: Collection[End],
-        is_spared: Callable[[Backend], bool],
+        keeps_connections: Callable[[Backend], bool],
         drain_seconds: float,
     ) -> None:
         """Note which backends get new connections, and when the connections to the others end.
 
         :param known: the configured backends; the connections to all others end after the drain.
         :param closing: the configured backends whose connections end now.
-        :param is_spared: whether a backend that is not configured any more keeps its connections all the same.
+        :param keeps_connections: returns whether a backend that is no longer in `known` keeps its connections anyway.
         """
-        now, before = current_time(), self._ends_at
-        self._ends_at, self._spared = {}, set()
-        for end in self.had.keys() - used.keys():
+        now = current_time()
+        before = self._ends_at
+        self._ends_at = {}
+        self._spared = set()
+        for end in self.used_backends.keys() - used.keys():
             if end in closing:
                 self._ends_at[end] = now
             elif end not in known:
-                if is_spared(self.had[end]):
+                if keeps_connections(self.used_backends[end]):
                     self._spared.add(end)
                 seconds = NAMED_SECONDS if end in self._spared else drain_seconds
                 self._ends_at[end] = min(before.get(end, math.inf), now + seconds)
-        self.had.update(used)
+        self.used_backends.update(used)
         self._has_changed.set()
 
     def forget_refused(self) -> None:
-        """Let clients of UDP get a backend that began to send while there was none.
+        """Delete the untranslated UDP flows of clients that started to send while there was no backend.
 
         The kernel translates a flow at its first datagram only, and remembers it for as long as datagrams come.
         """
@@ -112,29 +116,31 @@ class Endings:
         """Let a running `end_all` wait for `seconds` from now on."""
         self._drains_until = current_time() + seconds
 
-    async def end_all(self, drain_seconds: float, *, is_called_off: Callable[[], bool] = lambda: False) -> None:
+    async def end_all(self, drain_seconds: float, *, is_cancelled: Callable[[], bool] = lambda: False) -> None:
         """End all connections, after they had `drain_seconds` to end by themselves.
 
-        :param is_called_off: whether the listener listens again by now, so that the list may have new connections.
+        :param is_cancelled: returns whether the listener is active again, in which case its connections are kept.
         """
         self.set_drain(drain_seconds)
-        mine = await self._connections() if self.had else []
+        mine = await self._connections() if self.used_backends else []
         while any(not one.is_over for one in mine) and current_time() < self._drains_until:
             await sleep(min(POLL_SECONDS, self._drains_until - current_time()))
             began = {one.tuple_ for one in mine}  # a successor may have others
             mine = [one for one in await self._connections() if one.tuple_ in began]
-        if not is_called_off():
-            self.had, self._ends_at = {}, {}
+        if not is_cancelled():
+            self.used_backends = {}
+            self._ends_at = {}
             await self._closer.end(mine)
 
     async def _end_those_to(self, over: Collection[End]) -> None:
-        spared = {end: self.had[end] for end in over if end in self._spared}
+        spared = {end: self.used_backends[end] for end in over if end in self._spared}
         for end in over:
-            del self._ends_at[end], self.had[end]  # until it is used again
-        await self._settle()  # or they would get the same backend again
+            del self._ends_at[end], self.used_backends[end]  # until it is used again
+        await self._settle()  # otherwise the clients would get the same backend again
         connections = [one for one in await self._closer.connections(self._balanced) if one.backend in over]
-        for end in spared.keys() & {one.backend for one in connections if not one.is_over} - self.had.keys():
-            self.had[end], self._ends_at[end] = spared[end], current_time() + NAMED_SECONDS
+        for end in spared.keys() & {one.backend for one in connections if not one.is_over} - self.used_backends.keys():
+            self.used_backends[end] = spared[end]
+            self._ends_at[end] = current_time() + NAMED_SECONDS
             self._spared.add(end)
         await self._closer.end([one for one in connections if one.backend not in spared])
 
@@ -147,5 +153,5 @@ class Endings:
         await self._closer.end(refused)
 
     async def _connections(self) -> list[Connection]:
-        """Return the connections that this listener led: on every address, others lead some, too."""
-        return [one for one in await self._closer.connections(self._balanced) if one.backend in self.had]
+        """Return this listener's connections. On a wildcard address, other programs may translate some too."""
+        return [one for one in await self._closer.connections(self._balanced) if one.backend in self.used_backends]
