@@ -11,8 +11,9 @@ import pytest
 from tests.checkout import ROOT
 from tests.users import needs_other_users
 
-from kubevip import Machine, Outlook
-from kubevip_checks.plugin import PROCESS
+from kubevip import Place
+from kubevip.cli import ConfiguredFile
+from kubevip_commands._sandbox import find_unusable_files
 from kubevip_netfilter.unit import SAMPLE, Obstacle, Unit, find_unit
 
 SAMPLE_FILE = ROOT / "examples" / "kubevip.service"
@@ -45,8 +46,7 @@ def test_check_names_the_line_for_a_pid_file_of_another_user(tmp_path) -> None:
     (tmp_path / "data").mkdir(0o700)
     os.chown(tmp_path / "data", 65534, 65534)
     file, line = tmp_path / "data" / "postmaster.pid", "CapabilityBoundingSet=CAP_DAC_READ_SEARCH"
-    outlook = Outlook(node_name="n1", instance="test", machine=Machine())
-    (problem,) = PROCESS.describe(PROCESS.config(pid_file=file), outlook).problems
+    (problem,) = find_unusable_files([ConfiguredFile(path=file, place=Place(file=""))], Unit(SAMPLE))
     assert str(file) in problem.message
     assert line in problem.message or "ProtectHome" in problem.message  # the tests' folder may be in a home
     assert Unit([SAMPLE[0], line]).refuses_reading(file, with_capabilities=True) is None

@@ -20,7 +20,7 @@ from kubevip_address_dhcp._agent_config import DhcpAgentConfig
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
 from kubevip_address_dhcp._lease import Identity, make_hardware_address, read_lease, write_lease
-from kubevip_address_dhcp._messages import Answer, Kind, Request, build_request, peek_xid, read_answer
+from kubevip_address_dhcp._messages import Kind, Reply, Request, build_request, peek_xid, read_reply
 from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
 from kubevip_k8s.testing import Fail
@@ -50,7 +50,7 @@ class Server:
         if request.kind is Kind.DISCOVER and client not in self.leases:
             self.leases[client], self._next = self._next, self._next + 1
         kind = Kind.ACK if self.leases.get(client) == request.address else Kind.NAK
-        return Answer(
+        return Reply(
             kind=Kind.OFFER if request.kind is Kind.DISCOVER else kind,
             xid=xid,
             hardware_address=request.identity.hardware_address,
@@ -261,13 +261,13 @@ def test_client_survives_every_damaged_answer():
     frame = bytearray(build_request(Request(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
     frame[42], frame[58:62] = 2, IPv4Address(FIRST).packed
     frame[282:] = bytes([53, 1, 5, 54, 4, 192, 168, 0, 1, 51, 4, 255, 255, 255, 255, 255])
-    answer = read_answer(bytes(frame))
+    answer = read_reply(bytes(frame))
     assert (peek_xid(bytes(frame)), str(answer.address), answer.lease_seconds) == (7, FIRST, 2**32 - 1)
     changed = [frame[:at] + bytes([byte]) + frame[at + 1 :] for at in range(282, len(frame)) for byte in (0, 1, 3, 61)]
     refused = 0
     for damaged in (*changed, *(frame[:at] for at in range(0, len(frame), 7))):
         try:
-            read_answer(bytes(damaged))
+            read_reply(bytes(damaged))
         except ValueError:
             refused += 1
     assert refused > len(frame) // 7

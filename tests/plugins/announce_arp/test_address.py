@@ -16,7 +16,7 @@ from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
-from kubevip_announce_arp._upkeep.kernel import SHUT, Outcome, Work
+from kubevip_announce_arp._upkeep.kernel import FENCE_CLOSED, Failure, Outcome, Work
 from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_announce_arp._upkeep.addresses import Placement
     from kubevip_announce_arp._upkeep.kernel import Kernel
     from kubevip_netfilter.devices import AddressEvent
 
@@ -60,7 +60,7 @@ class StuckKernel:
         self.go, self.lowers = threading.Event(), threading.Event()
 
     def carry_out(self, work: Work) -> Outcome:
-        if work.lower:
+        if work.remove:
             self.lowers.set()
             assert self.go.wait(10)
         return Outcome(opened=work.renew)
@@ -68,7 +68,7 @@ class StuckKernel:
     def renew(self, until: object) -> Outcome | None:
         return None
 
-    def lives_until(self, place: Place) -> float:
+    def lives_until(self, place: Placement) -> float:
         return -math.inf
 
 
@@ -76,7 +76,7 @@ class BrokenKernel(StuckKernel):
     """Breaks when an address is to be taken off."""
 
     def carry_out(self, work: Work) -> Outcome:
-        if work.lower:
+        if work.remove:
             raise RuntimeError("a mistake")
         return super().carry_out(work)
 
@@ -92,7 +92,7 @@ class LateKernel(StuckKernel):
     def carry_out(self, work: Work) -> Outcome:
         if work.put and self.puts:
             self.puts -= 1
-            return Outcome(failed={place.address: SHUT for place in work.put})
+            return Outcome(failed={place.address: FENCE_CLOSED for place in work.put})
         if work.renew and not work.put and self.renewals:
             self.renewals -= 1
             return Outcome()
@@ -113,8 +113,8 @@ class ListingKernel(StuckKernel):
 
     def carry_out(self, work: Work) -> Outcome:
         self.addresses.update(place.address for place in work.put)
-        still_up = {place.address: self.removal_error for place in work.lower if self.removal_error}
-        self.addresses.difference_update(place.address for place in work.lower if place.address not in still_up)
+        still_up = {place.address: Failure(self.removal_error) for place in work.remove if self.removal_error}
+        self.addresses.difference_update(place.address for place in work.remove if place.address not in still_up)
         return Outcome(opened=work.renew, still_up=still_up, fence_error=self.fence_error)
 
 
@@ -189,7 +189,7 @@ async def test_announcer_retries_a_late_address_while_the_node_leads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else a busy machine leads and holds nothing, for a pause that grows with each time."""
-    monkeypatch.setattr("kubevip_announce_arp._address.announcer._RAISE_SECONDS", math.inf)
+    monkeypatch.setattr("kubevip_announce_arp._address.announcer._ADD_SECONDS", math.inf)
     kernel = LateKernel(puts=3)
     address, healths = announcer(tmp_path, kernel), list[Health]()
     with fail_after(10):
@@ -205,7 +205,7 @@ async def test_announcer_gives_up_a_late_address_after_the_tenure(tmp_path: Path
     address = announcer(tmp_path, kernel)
     async with create_task_group() as running:
         running.start_soon(address.run)
-        with fail_after(10), pytest.raises(AnnounceError, match=SHUT):
+        with fail_after(10), pytest.raises(AnnounceError, match=FENCE_CLOSED.message):
             async with address.announce(API, Tenure("api", 1, -math.inf), tell):
                 pass
         running.cancel_scope.cancel()

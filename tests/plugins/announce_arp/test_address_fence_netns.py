@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_announce_arp._upkeep.addresses import Placement
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
@@ -71,13 +71,13 @@ async def test_fence_returns_after_a_flush_while_nothing_is_held(wire: Wire, she
 
 
 async def test_opening_removes_only_leftovers_of_this_instance(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
     from kubevip_announce_arp._upkeep.records import write_owned
 
     sockets = AddressSocket()
     index = socket.if_nametoindex("e0")
     leftovers = [
-        Place(address=ip_address(address), group="", index=index, device="e0")
+        Placement(address=ip_address(address), group="", index=index, device="e0")
         for address in ("10.9.0.100", "10.9.0.101", "2001:db8:9::100")
     ]
     assert sockets.add(leftovers, 100) == [0, 0, 0]
@@ -239,7 +239,7 @@ async def test_withdrawal_is_retried_after_a_pause_when_refused(
 
     delete, tries, left = AddressSocket.delete, list[float](), list[float]()
 
-    def busy(addresses: AddressSocket, items: Sequence[Place]) -> list[int]:
+    def busy(addresses: AddressSocket, items: Sequence[Placement]) -> list[int]:
         if not items:
             return []
         tries.append(time.monotonic())

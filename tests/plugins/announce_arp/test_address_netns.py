@@ -159,11 +159,11 @@ async def test_keeper_holds_the_fence_socket_until_it_closes(wire: Wire, tmp_pat
     def keep_open(fd: int) -> Callable[[], None]:
         held.append(fd)
 
-        def let_go() -> None:
+        def release() -> None:
             os.fstat(fd)  # it is not closed yet
             held.remove(fd)
 
-        return let_go
+        return release
 
     async with ADDRESS.open(QUIET, attrs.evolve(make_host(tmp_path), keep_open=keep_open)):
         assert len(held) == 3

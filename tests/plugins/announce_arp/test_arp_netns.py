@@ -354,11 +354,11 @@ async def test_keeper_holds_raw_sockets_until_they_close(wire: Wire, tmp_path: P
         with socket.socket(fileno=os.dup(fd)) as copy:
             held[fd] = copy.family.name
 
-        def let_go() -> None:
+        def release() -> None:
             os.fstat(fd)  # it is not closed yet
             del held[fd]
 
-        return let_go
+        return release
 
     host = attrs.evolve(make_host(tmp_path), keep_open=keep_open)
     async with ARP.open(ArpConfig(), host) as announcer:

@@ -206,7 +206,7 @@ async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any,
         table = shell("nft list tables arp").split()[-1]
         assert shell(f"nft list set arp {table} led").count("0x") == 3
         led["g0"].lease._valid_until = 0.0  # time has passed, and no follower is called
-        await address._reconciler._turns.flush()
+        await address._reconciler._jobs.flush()
         assert await address.silence_all(led.values())
         assert "0x" not in shell(f"nft list set arp {table} led")
 
@@ -226,7 +226,7 @@ async def test_next_version_keeps_addresses_only_with_a_fence(wire, shell, tmp_p
     host, lease = make_host(tmp_path), Lease(anyio.current_time() + 60)
     vips = [evolve(vip, group=vip.name) for vip in VIPS[:20]]
     monkeypatch.setattr(Kernel, "clear", lambda _: [])  # a process that becomes the next version tidies nothing
-    monkeypatch.setattr(Kernel, "_lower", lambda *_: {})
+    monkeypatch.setattr(Kernel, "_remove", lambda *_: {})
     async with ADDRESS.open(AddressConfig(probes=0), host) as address, AsyncExitStack() as ready:
         for vip in vips:
             await ready.enter_async_context(address.prepare(vip))

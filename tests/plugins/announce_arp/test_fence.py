@@ -354,7 +354,7 @@ def look_at_the_clock_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def wait_for_no_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Orders, "_wait_for", lambda self, sent, patience_seconds: True)
+    monkeypatch.setattr(Orders, "_wait_for", lambda self, sent, timeout_seconds: True)
 
 
 def keep_the_secret(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -111,10 +111,10 @@ async def test_leaders_close_a_group_with_its_last_address(rig: Rig) -> None:
         rig.held_groups.join(tenure)
     rig.open()
     rig.held_groups.leave(tenure)
-    rig.held_groups.lower(tenure)
+    rig.held_groups.note_removal(tenure)
     assert rig.held_groups.plan(current_time(), ()).close == frozenset()
     rig.held_groups.leave(tenure)
-    rig.held_groups.lower(tenure)
+    rig.held_groups.note_removal(tenure)
     assert rig.held_groups.plan(current_time(), ()).close == {"g"}
     tenure.renew(0.2)
     assert (rig.thread.asked, rig.woken) == (0, 0)  # nobody follows it any more
@@ -183,7 +183,7 @@ async def test_given_group_stays_open_no_longer_than_it_may(rig: Rig) -> None:
     rig.held_groups.note_opened(turn.renew, turn.renew, turn.until)
     assert rig.thread.renewing[fence_key]() == pytest.approx(current_time() + 0.1 + OFFSET)
     rig.held_groups.leave(given)
-    rig.held_groups.lower(given)
+    rig.held_groups.note_removal(given)
     turn = rig.held_groups.plan(current_time(), ())
     assert turn.close == {"given"}
     assert turn.until[fence_key] == pytest.approx(current_time() + 0.19 + OFFSET)
@@ -196,7 +196,7 @@ async def test_gate_is_closed_with_the_last_group_of_its_lease(rig: Rig) -> None
     (fence_key,) = rig.open()
     for tenure in tenures:
         rig.held_groups.leave(tenure)
-        rig.held_groups.lower(tenure)
+        rig.held_groups.note_removal(tenure)
     assert rig.held_groups.plan(current_time(), ()).close == {"g", "h", fence_key}
 
 

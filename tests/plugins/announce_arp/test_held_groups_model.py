@@ -91,7 +91,7 @@ class World:
         self.limit(group)
         if tenure := self.tenures.pop(group, None):
             self.held_groups.leave(tenure)
-            self.held_groups.lower(tenure)
+            self.held_groups.note_removal(tenure)
             self.wake()
 
     def renew(self):

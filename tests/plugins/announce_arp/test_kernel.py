@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from kubevip_announce_arp._upkeep import kernel
-from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE, Place
+from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE, Placement
 from kubevip_announce_arp._upkeep.kernel import Kernel, Work
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 COUNT = MESSAGES_AT_ONCE + 6
 PLACES = tuple(
-    Place(address=ip_address("10.9.1.0") + number, group="api", index=4, device="e0") for number in range(COUNT)
+    Placement(address=ip_address("10.9.1.0") + number, group="api", index=4, device="e0") for number in range(COUNT)
 )
 FREEZE = 60.0
 
@@ -35,14 +35,14 @@ class Slow:
     def clock(self) -> float:
         return self.now
 
-    def add(self, places: Sequence[Place], lifetime_seconds: int) -> list[int]:
+    def add(self, places: Sequence[Placement], lifetime_seconds: int) -> list[int]:
         self.sent.append(len(places))
         self.now += self.seconds
         return [self.error] * len(places)
 
     renew = add
 
-    def delete(self, places: Sequence[Place]) -> list[int]:
+    def delete(self, places: Sequence[Placement]) -> list[int]:
         return [self.error] * len(places)
 
 
@@ -61,7 +61,8 @@ def test_kernel_adds_nothing_after_a_freeze_between_two_sends(slow: Slow, tmp_pa
     slow.seconds = FREEZE
     outcome = make(slow, tmp_path).carry_out(Work(until={"api": 101.0}, put=PLACES))
     assert slow.sent == [MESSAGES_AT_ONCE]
-    assert outcome.failed == {place.address: "the leadership ended meanwhile" for place in PLACES[MESSAGES_AT_ONCE:]}
+    messages = {address: str(failure) for address, failure in outcome.failed.items()}
+    assert messages == {place.address: "the leadership ended meanwhile" for place in PLACES[MESSAGES_AT_ONCE:]}
 
 
 @pytest.mark.parametrize("how", ["put", "refresh"])
@@ -77,7 +78,7 @@ def test_kernel_renews_nothing_after_a_freeze_between_two_sends(slow: Slow, tmp_
 def test_kernel_takes_an_address_off_once_for_two_tenures(slow: Slow, tmp_path: Path) -> None:
     kernel, place = make(slow, tmp_path), PLACES[0]
     kernel.carry_out(Work(until={"api": 200.0}, put=(place,)))
-    assert kernel.carry_out(Work(lower=(place, place))).still_up == {}
+    assert kernel.carry_out(Work(remove=(place, place))).still_up == {}
 
 
 def test_address_lives_for_its_lifetime_after_a_renewal(slow: Slow, tmp_path: Path) -> None:
@@ -89,8 +90,8 @@ def test_address_lives_for_its_lifetime_after_a_renewal(slow: Slow, tmp_path: Pa
     kernel.carry_out(Work(until={"api": 200.0}, refresh=(place,)))
     assert kernel.lives_until(place) == 103.0
     slow.error = errno.EBUSY
-    kernel.carry_out(Work(lower=(place,)))
+    kernel.carry_out(Work(remove=(place,)))
     assert kernel.lives_until(place) == 103.0
     slow.error = 0
-    kernel.carry_out(Work(lower=(place,)))
+    kernel.carry_out(Work(remove=(place,)))
     assert kernel.lives_until(place) == float("-inf")

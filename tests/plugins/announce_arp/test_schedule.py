@@ -43,10 +43,10 @@ def test_schedule_begins_again_with_all_repeats_after_a_restart() -> None:
 def test_probe_makes_announcement_due_once_a_second_at_most() -> None:
     schedule = AnnouncementSchedule(1, 1.0, 60.0, 0.0)
     schedule.sent(0.0)
-    schedule.hasten(0.25)
+    schedule.bring_forward(0.25)
     assert schedule.due_at == 1.0
     schedule.sent(1.0)
-    schedule.hasten(30.0)
+    schedule.bring_forward(30.0)
     assert schedule.due_at == 30.0
     schedule.sent(30.0)
     assert schedule.due_at == 90.0

@@ -24,7 +24,7 @@ BGP = {"asn": NODE_AS, "peers": PEERS, "watchdog": "60s"}
 
 class Site:
     def __init__(self, folder, stack):
-        self._folder, self._stack = folder, stack
+        self._directory, self._stack = folder, stack
         hosts = stack.enter_context(open_network(ADDRESSES))
         self.host = hosts["router"]
         ip(self.host, f"address add {ADDRESS} dev lo")
@@ -35,7 +35,7 @@ class Site:
     def start_api(self):
         """Return the administrator of a fake cluster, and its kubeconfig."""
         network = SimpleNamespace(add_host=lambda *_: self.host)
-        server = self._stack.enter_context(open_api_server(network, self._folder, is_fake=True))
+        server = self._stack.enter_context(open_api_server(network, self._directory, is_fake=True))
         kubectl = Kubectl(self.host, server)
         kubectl.create(NAMESPACES, "", {"metadata": {"name": "shop"}})
         return kubectl, str(server.kubeconfig)

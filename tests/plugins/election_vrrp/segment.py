@@ -13,7 +13,7 @@ from kubevip.testing import make_host
 from kubevip_election_vrrp._config import VrrpConfig
 from kubevip_election_vrrp._election import open_election
 from kubevip_election_vrrp._port import Network
-from kubevip_election_vrrp._protocol.advert import decode
+from kubevip_election_vrrp._protocol.advertisement import decode
 
 VIP = VirtualIP(name="web", address=ip_address("10.0.0.100"), group="web")
 

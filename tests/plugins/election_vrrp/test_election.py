@@ -15,7 +15,7 @@ from tests.plugins.election_vrrp.segment import VIP, config_of, open_segment
 from kubevip import Following, Leading
 from kubevip.errors import ElectionError
 from kubevip.testing import VirtualTimeLoop
-from kubevip_election_vrrp._protocol.advert import MULTICAST, Advert, Packet, decode, encode
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Advertisement, Packet, decode, encode
 
 pytestmark = pytest.mark.anyio
 
@@ -23,7 +23,7 @@ MEMBERS = [{"name": "n1", "priority": 150}, {"name": "n2", "priority": 100}]
 PAIR = config_of(id=51, members=MEMBERS)
 TAKEOVER = 0.3 + 156 / 256 * 0.1  # of priority 100
 STRANGER = ip_address("10.0.0.9")
-ADVERT = Advert(version=3, router_id=51, priority=200, interval_seconds=0.1, addresses=(VIP.address.packed,))
+ADVERT = Advertisement(version=3, router_id=51, priority=200, interval_seconds=0.1, addresses=(VIP.address.packed,))
 
 
 @pytest.fixture
@@ -161,7 +161,7 @@ async def test_one_holder_stays_within_an_interval_after_a_partition(tmp_path, p
         assert await segment.watch(0.11) == [["n1", "n2"], [winner]]
         assert await segment.watch(2) == [[winner]]
         assert len(segment.nodes[winner].terms) == 1
-        assert segment.nodes[winner].election._candidates["web"].router.rivalries == 1  # so it announces again
+        assert segment.nodes[winner].election._candidates["web"].router.split_brains == 1  # so it announces again
 
 
 async def test_holder_advertises_at_once_when_it_hears_priority_0(tmp_path) -> None:

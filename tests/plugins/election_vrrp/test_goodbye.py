@@ -12,7 +12,7 @@ from tests.plugins.election_vrrp.test_election import ADVERT, MEMBERS, STRANGER,
 
 from kubevip import Leading
 from kubevip.testing import VirtualTimeLoop
-from kubevip_election_vrrp._protocol.advert import MULTICAST, Packet, encode
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet, encode
 
 pytestmark = pytest.mark.anyio
 

@@ -11,12 +11,12 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.vrrp import VRRP, VRRPv3
 from scapy.utils import checksum
 
-from kubevip_election_vrrp._protocol.advert import MULTICAST, PASS, Advert, Malformed, decode, encode
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, PASS, Advertisement, Malformed, decode, encode
 from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
 from kubevip_election_vrrp._protocol.router import Rank, Router, State, rank_of, weigh
 
 SOURCE, PEER, VIP, OTHER = (ip_address(f"10.0.0.{it}") for it in (1, 2, 100, 101))
-V3 = Advert(version=3, router_id=51, priority=150, interval_seconds=0.1, addresses=(VIP.packed, OTHER.packed))
+V3 = Advertisement(version=3, router_id=51, priority=150, interval_seconds=0.1, addresses=(VIP.packed, OTHER.packed))
 V2 = evolve(V3, version=2, interval_seconds=2.0)
 SECRET = evolve(V2, authentication=PASS, password=b"abcde")
 FIELDS = {"vrid": 51, "priority": 150, "ipcount": 2, "addrlist": [str(VIP), str(OTHER)]}
@@ -128,4 +128,4 @@ def test_holder_listens_first_when_it_was_frozen() -> None:
     router.set_link(True, 0)
     assert [router.tick(now) for now in (0, 0.3, 0.31)] == [None, None, 255]
     assert (router.tick(0.57), router.state) == (None, State.BACKUP)
-    assert (router.tick(0.88), router.takeover.kind) == (255, "returned")
+    assert (router.tick(0.88), router.failover.kind) == (255, "returned")

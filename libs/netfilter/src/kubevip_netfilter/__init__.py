@@ -1,5 +1,5 @@
-"""Linux for kubevip's plugins: netlink, nf_tables, ARP and NDP frames, and the boot clock.
+"""Linux networking for kubevip's plugins: netlink, nf_tables, ARP and NDP frames, and the boot clock.
 
-Takeovers and last wills (`Host.will`) use these modules, so all but `machine` and `clock` import the standard
-library only. docs/libraries.md compares them with pyroute2.
+Failovers and the keeper's cleanup actions (`Host.will`) use these modules. So all of them except `machine` and `clock`
+import only the standard library. docs/libraries.md compares them with pyroute2.
 """

@@ -1,4 +1,4 @@
-"""The clock of leases: CLOCK_BOOTTIME, which goes on while the machine sleeps, and which nobody can set."""
+"""The clock for leases: CLOCK_BOOTTIME, which keeps running while the machine is suspended, and cannot be set."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from anyio import current_time
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Two readings of different clocks are never simultaneous; a longer difference than this is sleep.
+#: Two clocks are never read at the same instant. Only a difference above this threshold counts as a suspension.
 SLEEP_SECONDS = 0.010
 
 
@@ -20,7 +20,7 @@ def now() -> float:
 
 
 def in_loop_time(moment: float, read_now: Callable[[], float] = now) -> float:
-    """Return a reading of `read_now` as the same moment in `anyio.current_time()`."""
+    """Convert a time on the clock `read_now` to the clock of `anyio.current_time()`."""
     current = current_time()  # read first: a stall between the readings makes the result earlier, never later
     return current + (moment - read_now())
 
@@ -36,11 +36,12 @@ class Clock:
         return now()
 
     def has_slept(self) -> bool:
-        """Return whether the machine was suspended since the last call: only then do the two clocks part."""
+        """Return whether the machine was suspended since the last call. Only that makes the two clocks diverge."""
         offset = _read_offset()
         if offset <= self._offset:
             return False
-        has_slept, self._offset = offset - self._offset > SLEEP_SECONDS, offset
+        has_slept = offset - self._offset > SLEEP_SECONDS
+        self._offset = offset
         return has_slept
 
 

@@ -10,11 +10,14 @@ import struct
 
 from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, message
 
-GET, DELETE = 1, 2
+GET = 1
+DELETE = 2
 TCP = 6
 
-_SUBSYSTEM = 1
-_STATUS, _STATUS_MASK, _TRANSLATED = 3, 26, 0x20  # IPS_DST_NAT
+_NFNL_SUBSYS_CTNETLINK = 1
+_CTA_STATUS = 3
+_CTA_STATUS_MASK = 26
+_IPS_DST_NAT = 0x20
 _FAMILIES = {0: 0, 4: 2, 6: 10}
 #: The end of the header of CTA_PROTOINFO_TCP, and the header of its first attribute, the state.
 _STATE_FOLLOWS = struct.pack("=HHH", 1 | 0x8000, 5, 1)
@@ -24,13 +27,16 @@ _OVER = (7, 8)
 
 def encode(kind: int, flags: int, version: int, attributes: bytes) -> bytes:
     """Encode a request about connections of one version of IP; 0: of both."""
-    return message(_SUBSYSTEM << 8 | kind, flags, 0, struct.pack("!BBH", _FAMILIES[version], 0, 0) + attributes)
+    return message(
+        _NFNL_SUBSYS_CTNETLINK << 8 | kind, flags, 0, struct.pack("!BBH", _FAMILIES[version], 0, 0) + attributes
+    )
 
 
 def request_for_all(*, is_translated: bool = True) -> bytes:
-    """Ask for every connection that was given another destination, or none; before Linux 5.18 for every one."""
-    status, mask = struct.pack("!I", _TRANSLATED if is_translated else 0), struct.pack("!I", _TRANSLATED)
-    return encode(GET, REQUEST | DUMP, 0, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))
+    """Encode a dump request for the connections with, or without, DNAT. Before Linux 5.18 the kernel lists all."""
+    status = struct.pack("!I", _IPS_DST_NAT if is_translated else 0)
+    mask = struct.pack("!I", _IPS_DST_NAT)
+    return encode(GET, REQUEST | DUMP, 0, attribute(_CTA_STATUS, status) + attribute(_CTA_STATUS_MASK, mask))
 
 
 def address_size(body: bytes) -> int:
@@ -39,12 +45,12 @@ def address_size(body: bytes) -> int:
 
 
 def transport_of(body: bytes) -> int:
-    """Return the number of a listed connection's transport."""
+    """Return the transport protocol number of a listed connection."""
     return body[28 + 2 * address_size(body)]
 
 
 def ends_of(body: bytes, *, of_answers: bool = False) -> bytes:
-    """Return destination address, source address, and their ports, of a connection's first packet or of its answers."""
+    """Return destination address, source address and both ports, of the original or the reply direction."""
     size = address_size(body)
     at = 16 + (44 + 2 * size) * of_answers
     ports = at + 20 + 2 * size

@@ -1,7 +1,8 @@
-"""Reads devices, addresses and default routes through rtnetlink, and decodes its events. Standard library only.
+"""Reads interfaces, addresses and default routes through rtnetlink, and decodes its events. Standard library only.
 
-No library is used, for speed: each renewal of each address comes back as an event. The kernel's lists consist of the
-same messages. RFC 3549; numbers from include/uapi/linux/rtnetlink.h, if_addr.h and if_link.h.
+This module does not use pyroute2, for speed: every renewal of every address comes back as an event. The kernel's dumps
+consist of the same messages as its events. See RFC 3549. The numbers are from include/uapi/linux/rtnetlink.h, if_addr.h
+and if_link.h.
 """
 
 from __future__ import annotations
@@ -28,24 +29,53 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 NETLINK_ROUTE = 0
-NEWLINK, DELLINK, GETLINK, NEWADDR, DELADDR, GETADDR = 16, 17, 18, 20, 21, 22
-NEWROUTE, DELROUTE, GETROUTE = 24, 25, 26
+NEWLINK = 16
+DELLINK = 17
+GETLINK = 18
+NEWADDR = 20
+DELADDR = 21
+GETADDR = 22
+NEWROUTE = 24
+DELROUTE = 25
+GETROUTE = 26
 
-_ADDRESS, _LOCAL, _FLAGS, _PROTO, _PERMANENT = 1, 2, 8, 11, 0x80
-_LINK_ADDRESS, _LINK_NAME, _LINK_MASTER, _LINK_INFO, _INFO_KIND = 1, 3, 10, 18, 1
-_LINK_PROPERTIES, _OTHER_NAME = 52, 53
-_LINK_FILTER, _SKIP_STATISTICS = 29, 0x8
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_FLAGS = 8
+_IFA_PROTO = 11
+_IFA_F_PERMANENT = 0x80
+_IFLA_ADDRESS = 1
+_IFLA_IFNAME = 3
+_IFLA_MASTER = 10
+_IFLA_LINKINFO = 18
+_IFLA_INFO_KIND = 1
+_IFLA_PROP_LIST = 52
+_IFLA_ALT_IFNAME = 53
+_IFLA_EXT_MASK = 29
+_RTEXT_FILTER_SKIP_STATS = 0x8
 
-_ROUTE_DEVICE, _ROUTE_PRIORITY, _ROUTE_PATHS, _ROUTE_TABLE = 4, 6, 9, 15
-_ROUTE_TO, _ROUTE_GATEWAY, _ROUTE_SOURCE, _ROUTE_VIA = 1, 5, 7, 18
-_MAIN_TABLE, _UNICAST, _LOCAL_ROUTE = 254, 1, 2
-_UP, _LOOPBACK, _POINT_TO_POINT, _NOARP, _LOWER_UP = 0x1, 0x8, 0x10, 0x80, 0x10000  # IFF_*
-_ETHERNET = 1  # ARPHRD_ETHER
-_TRIES = 5  # of a list that changed while it was read
+_RTA_OIF = 4
+_RTA_PRIORITY = 6
+_RTA_MULTIPATH = 9
+_RTA_TABLE = 15
+_RTA_DST = 1
+_RTA_GATEWAY = 5
+_RTA_PREFSRC = 7
+_RTA_VIA = 18
+_RT_TABLE_MAIN = 254
+_RTN_UNICAST = 1
+_RTN_LOCAL = 2
+_IFF_UP = 0x1
+_IFF_LOOPBACK = 0x8
+_IFF_POINTOPOINT = 0x10
+_IFF_NOARP = 0x80
+_IFF_LOWER_UP = 0x10000
+_ARPHRD_ETHER = 1
+_TRIES = 5  # attempts to read a dump that keeps changing
 
 
 class AddressEvent(NamedTuple):
-    """An address that came, changed or went. `ifindex` numbers the device."""
+    """An address that was added, changed or removed. `ifindex` is the index of its interface."""
 
     ifindex: int
     address: IPv4Address | IPv6Address
@@ -56,12 +86,12 @@ class AddressEvent(NamedTuple):
 
     @property
     def is_host_address(self) -> bool:
-        """Whether the address has no subnet, as virtual IPs on a device never have."""
+        """Whether the address is a /32 or /128. Virtual IPs are always assigned as host addresses."""
         return self.prefix_length == self.address.max_prefixlen
 
 
 class Device(NamedTuple):
-    """A network device that is there, came, changed or went.
+    """A network interface, as a dump or an event describes it.
 
     `flags` are IFF_*, `hardware_type` is ARPHRD_*, `master` is an index or 0, and `kind` is "bridge", "bond" and so on.
     `other_names` are udev's: "enp3s0" for "eth0" (ip-link(8), altname).
@@ -69,8 +99,8 @@ class Device(NamedTuple):
 
     ifindex: int
     name: str
-    flags: int = _UP | _LOWER_UP
-    hardware_type: int = _ETHERNET
+    flags: int = _IFF_UP | _IFF_LOWER_UP
+    hardware_type: int = _ARPHRD_ETHER
     hardware_address: bytes = b""
     master: int = 0
     kind: str = ""
@@ -79,46 +109,52 @@ class Device(NamedTuple):
 
     @property
     def is_up(self) -> bool:
-        """Whether the device is switched on."""
-        return bool(self.flags & _UP)
+        """Whether the interface is switched on."""
+        return bool(self.flags & _IFF_UP)
 
     @property
     def is_loopback(self) -> bool:
-        """Whether the device is `lo`, behind which there is no network."""
-        return bool(self.flags & _LOOPBACK)
+        """Whether the interface is `lo`, behind which there is no network."""
+        return bool(self.flags & _IFF_LOOPBACK)
 
     @property
     def trouble(self) -> str:
-        """Why the device passes no traffic at the moment; "" when it works."""
+        """Why the interface passes no traffic at the moment; "" when it works."""
         if not self.is_up:
             return f"link {self.name} is down"
-        return "" if self.flags & _LOWER_UP else f"link {self.name} has no carrier"
+        return "" if self.flags & _IFF_LOWER_UP else f"link {self.name} has no carrier"
 
     @property
     def unfit_for_arp(self) -> str:
-        """Why neither ARP nor NDP can announce an address on the device; "" when they can."""
-        for flag, what in ((_LOOPBACK, "a loopback"), (_POINT_TO_POINT, "a point-to-point"), (_NOARP, "a NOARP")):
+        """Why neither ARP nor NDP can announce an address on the interface; "" when they can."""
+        for flag, what in (
+            (_IFF_LOOPBACK, "a loopback"),
+            (_IFF_POINTOPOINT, "a point-to-point"),
+            (_IFF_NOARP, "a NOARP"),
+        ):
             if self.flags & flag:
                 return f"{self.name} is {what} device, on which nobody asks for an address by ARP or NDP"
-        if self.hardware_type != _ETHERNET or len(self.hardware_address) != 6:
+        if self.hardware_type != _ARPHRD_ETHER or len(self.hardware_address) != 6:
             return f"{self.name} is not an Ethernet device (hardware type {self.hardware_type})"
         return ""
 
 
 class DefaultRoute(NamedTuple):
-    """A default route of the main table: its priority, of which the least wins, and the number of its device."""
+    """A default route of the main table: its metric (the lowest wins), and the index of its interface."""
 
     priority: int
     ifindex: int
 
 
 def read_devices() -> tuple[tuple[Device, ...], tuple[AddressEvent, ...]]:
-    """Read all devices and addresses; blocks for some milliseconds.
+    """Read all interfaces and addresses; blocks for some milliseconds.
 
     :raises OSError: where netlink does not work.
     """
     with NetlinkSocket(NETLINK_ROUTE) as opened:
-        links = _dump(opened, GETLINK, bytes(16) + attribute(_LINK_FILTER, struct.pack("=I", _SKIP_STATISTICS)))
+        links = _dump(
+            opened, GETLINK, bytes(16) + attribute(_IFLA_EXT_MASK, struct.pack("=I", _RTEXT_FILTER_SKIP_STATS))
+        )
         addresses = _dump(opened, GETADDR, bytes(8))
     return (
         tuple(event for event in _events(links) if isinstance(event, Device)),
@@ -127,7 +163,7 @@ def read_devices() -> tuple[tuple[Device, ...], tuple[AddressEvent, ...]]:
 
 
 def read_default_devices() -> tuple[str, str]:
-    """Return the devices of the default routes of IPv4 and IPv6; "" for none.
+    """Return the interfaces of the default routes of IPv4 and IPv6; "" for none.
 
     :raises OSError: where netlink does not work.
     """
@@ -145,7 +181,7 @@ def read_default_devices() -> tuple[str, str]:
 
 
 class Route(NamedTuple):
-    """The way to an address: this machine's address for it, and whether it ends here or leads through a router."""
+    """The route to an address: the source address, and whether the route is local or has a gateway."""
 
     source: bytes
     is_local: bool
@@ -157,22 +193,22 @@ def find_route(address: bytes) -> Route | None:
     header = bytes((socket.AF_INET if len(address) == 4 else socket.AF_INET6, 8 * len(address))) + bytes(10)
     try:
         with NetlinkSocket(NETLINK_ROUTE) as opened:
-            body = next(opened.ask(message(GETROUTE, REQUEST, 0, header + attribute(_ROUTE_TO, address)))).body
+            body = next(opened.ask(message(GETROUTE, REQUEST, 0, header + attribute(_RTA_DST, address)))).body
     except OSError:
         return None
     found = attributes_of(body, 12)
-    has_gateway = _ROUTE_GATEWAY in found or _ROUTE_VIA in found
-    return Route(found[_ROUTE_SOURCE], body[7] == _LOCAL_ROUTE, has_gateway) if _ROUTE_SOURCE in found else None
+    has_gateway = _RTA_GATEWAY in found or _RTA_VIA in found
+    return Route(found[_RTA_PREFSRC], body[7] == _RTN_LOCAL, has_gateway) if _RTA_PREFSRC in found else None
 
 
 def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:
-    """Ask for a list, and ask again when the list changed meanwhile."""
+    """Request a dump, and repeat the request if the data changed during the dump."""
     listed: list[Message] = []
     for _ in range(_TRIES):
         listed = list(opened.ask(message(kind, REQUEST | DUMP, 0, body)))
         if not any(answer.flags & INTERRUPTED for answer in listed):
             break
-    return listed  # at worst with a gap: each change has an event as well
+    return listed  # may be incomplete, but each change also arrives as an event
 
 
 def address_family(address: IPv4Address | IPv6Address) -> int:
@@ -181,7 +217,7 @@ def address_family(address: IPv4Address | IPv6Address) -> int:
 
 
 def is_ipv6_router(device: str) -> bool:
-    """Return whether the machine forwards IPv6 on that device: it decides the Router flag of an advertisement."""
+    """Return whether the machine forwards IPv6 on that interface: it decides the Router flag of an advertisement."""
     try:
         with open(f"/proc/sys/net/ipv6/conf/{device}/forwarding", "rb") as setting:
             return setting.read().strip() != b"0"
@@ -190,9 +226,9 @@ def is_ipv6_router(device: str) -> bool:
 
 
 def on_link(address: IPv4Address | IPv6Address, index: int) -> IPv4Address | IPv6Address:
-    """Return a link-local IPv6 address with the index of its device as scope, any other address as it is.
+    """Return a link-local IPv6 address with the index of its interface as scope, any other address as it is.
 
-    The same link-local address on two devices is two addresses (RFC 4007 6).
+    The same link-local address on two interfaces is two addresses (RFC 4007 6).
     """
     packed = address.packed
     if len(packed) == 4 or packed[0] != 0xFE or packed[1] & 0xC0 != 0x80:
@@ -217,20 +253,20 @@ def _events(received: Iterable[Message]) -> Iterator[AddressEvent | Device]:
 
 
 def default_routes(listed: Iterable[Message]) -> Iterator[DefaultRoute]:
-    """Decode a list of routes: the default ones of the main table that lead to a device."""
+    """Decode a list of routes: the default ones of the main table that lead to an interface."""
     for answer in listed:
         if answer.kind != NEWROUTE or len(answer.body) < 12 or answer.body[1]:  # it has a prefix
             continue
         _, _, _, _, table, _, _, kind, _ = struct.unpack_from("=BBBBBBBBI", answer.body)
         found = attributes_of(answer.body, 12)
-        number = _number(found.get(_ROUTE_TABLE))  # the header has room for small ones only
-        if kind != _UNICAST or (table if number is None else number) != _MAIN_TABLE:
+        number = _number(found.get(_RTA_TABLE))  # the header has room for small ones only
+        if kind != _RTN_UNICAST or (table if number is None else number) != _RT_TABLE_MAIN:
             continue
-        device = _number(found.get(_ROUTE_DEVICE))
-        if device is None and len(paths := found.get(_ROUTE_PATHS, b"")) >= 8:
+        device = _number(found.get(_RTA_OIF))
+        if device is None and len(paths := found.get(_RTA_MULTIPATH, b"")) >= 8:
             (device,) = struct.unpack_from("=i", paths, 4)  # struct rtnexthop: the first of several
         if device:
-            yield DefaultRoute(_number(found.get(_ROUTE_PRIORITY)) or 0, device)
+            yield DefaultRoute(_number(found.get(_RTA_PRIORITY)) or 0, device)
 
 
 def _number(data: bytes | None) -> int | None:
@@ -242,7 +278,7 @@ def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
         return None
     family, prefix_length, flags, _, index = struct.unpack_from("=BBBBi", body)
     found = attributes_of(body, 8)
-    packed = found.get(_LOCAL, found.get(_ADDRESS, b""))
+    packed = found.get(_IFA_LOCAL, found.get(_IFA_ADDRESS, b""))
     address: IPv4Address | IPv6Address
     if family == socket.AF_INET and len(packed) == 4:
         address = IPv4Address(packed)
@@ -250,10 +286,10 @@ def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
         address = on_link(IPv6Address(packed), index)
     else:
         return None
-    flags = flags if (wide := _number(found.get(_FLAGS))) is None else wide
-    protocol = found.get(_PROTO, b"\0")
+    flags = flags if (wide := _number(found.get(_IFA_FLAGS))) is None else wide
+    protocol = found.get(_IFA_PROTO, b"\0")
     return AddressEvent(
-        index, address, prefix_length, is_gone, bool(flags & _PERMANENT), protocol[0] if protocol else 0
+        index, address, prefix_length, is_gone, bool(flags & _IFA_F_PERMANENT), protocol[0] if protocol else 0
     )
 
 
@@ -261,15 +297,15 @@ def _link_event(body: bytes, *, is_gone: bool) -> Device | None:
     if len(body) < 16:
         return None
     family, _, hardware_type, index, flags, _ = struct.unpack_from("=BBHiII", body)
-    if family != 0:  # a bridge's message about its port, not about the device
+    if family != 0:  # a bridge's message about its port, not about the interface
         return None
     found = attributes_of(body, 16)
-    name = _text(found.get(_LINK_NAME, b""))
-    kind = _text(attributes_of(found.get(_LINK_INFO, b""), 0).get(_INFO_KIND, b""))
-    master = _number(found.get(_LINK_MASTER)) or 0
-    listed = each_attribute(found.get(_LINK_PROPERTIES, b""), 0)
-    others = tuple(_text(data) for number, data in listed if number == _OTHER_NAME)
-    return Device(index, name, flags, hardware_type, found.get(_LINK_ADDRESS, b""), master, kind, is_gone, others)
+    name = _text(found.get(_IFLA_IFNAME, b""))
+    kind = _text(attributes_of(found.get(_IFLA_LINKINFO, b""), 0).get(_IFLA_INFO_KIND, b""))
+    master = _number(found.get(_IFLA_MASTER)) or 0
+    listed = each_attribute(found.get(_IFLA_PROP_LIST, b""), 0)
+    others = tuple(_text(data) for number, data in listed if number == _IFLA_ALT_IFNAME)
+    return Device(index, name, flags, hardware_type, found.get(_IFLA_ADDRESS, b""), master, kind, is_gone, others)
 
 
 def _text(data: bytes) -> str:

@@ -1,4 +1,4 @@
-"""ARP and NDP frames on Ethernet: read the claim in a received one, and write those to send. Pure.
+"""Parses and builds ARP and NDP Ethernet frames that claim an address or probe for it. Pure.
 
 Received frames are parsed within fixed bounds. A malformed frame claims nothing, and never raises an error.
 """
@@ -14,40 +14,52 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-ETHERTYPE_ARP, ETHERTYPE_IPV6 = 0x0806, 0x86DD
+ETHERTYPE_ARP = 0x0806
+ETHERTYPE_IPV6 = 0x86DD
 _ARP_FIXED = struct.pack("!HHBB", 1, 0x0800, 6, 4)  # Ethernet, IPv4 (RFC 826)
-_ARP_REQUEST, _ARP_REPLY = 1, 2
+_ARP_REQUEST = 1
+_ARP_REPLY = 2
 _BROADCAST = b"\xff" * 6
-_NOBODY4, _NOBODY6 = bytes(4), bytes(16)
-_ICMPV6, _SOLICITATION, _ADVERTISEMENT = 58, 135, 136
-_SOURCE_OPTION, _TARGET_OPTION = 1, 2
+_UNSPECIFIED4 = bytes(4)
+_UNSPECIFIED6 = bytes(16)
+_ICMPV6 = 58
+_SOLICITATION = 135
+_ADVERTISEMENT = 136
+_SOURCE_OPTION = 1
+_TARGET_OPTION = 2
 _ALL_NODES = IPv6Address("ff02::1").packed
 _SOLICITED_NODE = IPv6Address("ff02::1:ff00:0").packed[:13]  # the last 24 bits are the address's (RFC 4291 2.7.1)
-#: The option that bears a mark: a type for experiments (RFC 4727 5.1.3), which other receivers ignore (RFC 4861 4.6).
+#: The NDP option that carries a mark. Its type is experimental (RFC 4727 5.1.3), so other receivers ignore it (RFC 4861
+#: 4.6).
 MARK_OPTION = 253
-_ROUTER, _SOLICITED, _OVERRIDE = 0x80, 0x40, 0x20  # flags of an advertisement (RFC 4861 4.4)
+# flags of an advertisement (RFC 4861 4.4)
+_ROUTER = 0x80
+_SOLICITED = 0x40
+_OVERRIDE = 0x20
 
-#: How each mark begins. Marks follow an ARP packet in its frame, where there is padding in any case. An IPv6 packet
-#: holds one as an option, since a bridge may cut off the bytes behind the packet; older members look for it only there.
-MARK_BEGIN, MARK_BYTES = b"kvip", 16
+#: The prefix of a mark, which identifies the kubevip group or member that sent a frame. In ARP, marks follow the
+#: packet, where the frame has padding anyway. In IPv6, one mark is sent as an option, because a bridge may cut off the
+#: bytes after the packet. Older members look for marks only after the packet.
+MARK_BEGIN = b"kvip"
+MARK_BYTES = 16
 #: Where in a frame of `announcement` the first mark begins: behind the packet, or in its second option.
 MARK_OFFSETS = {ETHERTYPE_ARP: (42,), ETHERTYPE_IPV6: (86, 88)}
-_MOST_MARKS = 2
+_MAX_MARKS = 2
 
 
 class Claim(NamedTuple):
-    """A machine at a hardware address says that it has an address, or (a probe) asks whether another has it.
+    """A frame in which a machine says that it has an address, or probes whether another machine has it.
 
-    `marks` are there when that machine runs kubevip. A probe with a mark comes from a node that stands by; one
-    without is of a machine that wants the address. `asker` is the address of a machine whose question
-    `read_question` has read.
+    `marks` are present if the sender runs kubevip. A probe with a mark comes from a standby node. A probe without a
+    mark comes from a machine that wants the address. `client_address` is set only by `read_question`: it is the IP
+    address of the machine that sent the request.
     """
 
     address: IPv4Address | IPv6Address
     hardware_address: bytes
     is_probe: bool
     marks: tuple[bytes, ...] = ()
-    asker: bytes = b""
+    client_address: bytes = b""
 
 
 @lru_cache(maxsize=20_000)  # for thousands of groups and their members
@@ -75,18 +87,24 @@ def read_claim(frame: bytes) -> Claim | None:
 
 
 def read_question(frame: bytes) -> Claim | None:
-    """Return the question in a received frame: which hardware address `address` has. None if there is none.
+    """Parse an ARP request or a neighbour solicitation for `address`. Return None for any other frame.
 
-    An announcement in the form of a request is none, nor is the probe of a node that stands by.
+    A gratuitous ARP request does not count, and neither does the probe of a standby node.
     """
     if (claim := read_claim(frame)) is None or claim.marks:
         return None
     if claim.address.version == 4:
-        is_question, asker, target = frame[21] == _ARP_REQUEST, frame[28:32], IPv4Address(frame[38:42])
-        return Claim(target, frame[22:28], True, asker=asker) if is_question and asker != target.packed else None
+        is_question = frame[21] == _ARP_REQUEST
+        client_address = frame[28:32]
+        target = IPv4Address(frame[38:42])
+        return (
+            Claim(target, frame[22:28], True, client_address=client_address)
+            if is_question and client_address != target.packed
+            else None
+        )
     if frame[54] != _SOLICITATION:
         return None
-    return Claim(IPv6Address(frame[62:78]), claim.hardware_address, True, asker=frame[22:38])
+    return Claim(IPv6Address(frame[62:78]), claim.hardware_address, True, client_address=frame[22:38])
 
 
 def _read_arp(packet: bytes) -> Claim | None:
@@ -94,10 +112,12 @@ def _read_arp(packet: bytes) -> Claim | None:
     marks = _marks(packet[28:])
     if packet[:6] != _ARP_FIXED or operation not in (_ARP_REQUEST, _ARP_REPLY):
         return None
-    hardware, sender, target = packet[8:14], packet[14:18], packet[24:28]
-    if sender != _NOBODY4:  # RFC 5227 2.4: any packet with that sender address, request or reply
+    hardware = packet[8:14]
+    sender = packet[14:18]
+    target = packet[24:28]
+    if sender != _UNSPECIFIED4:  # RFC 5227 2.4: any packet with that sender address, request or reply
         return Claim(IPv4Address(sender), hardware, False, marks)
-    if operation == _ARP_REQUEST and target != _NOBODY4:  # RFC 5227 1.1: an ARP Probe
+    if operation == _ARP_REQUEST and target != _UNSPECIFIED4:  # RFC 5227 1.1: an ARP Probe
         return Claim(IPv4Address(target), hardware, True, marks)
     return None
 
@@ -106,10 +126,14 @@ def _read_ndp(source_hardware: bytes, packet: bytes) -> Claim | None:
     # IPv6 without extension headers; the hop limit proves that no router passed it on (RFC 4861 7.1)
     if len(packet) < 64 or packet[0] >> 4 != 6 or packet[6] != _ICMPV6 or packet[7] != 255 or packet[41] != 0:
         return None
-    packet, trailer = packet[: (end := 40 + int.from_bytes(packet[4:6], "big"))], packet[end:]
+    end = 40 + int.from_bytes(packet[4:6], "big")  # the IPv6 header, and its payload length
+    trailer = packet[end:]
+    packet = packet[:end]
     if len(packet) < 64:
         return None
-    kind, source, target = packet[40], packet[8:24], packet[48:64]
+    kind = packet[40]
+    source = packet[8:24]
+    target = packet[48:64]
     if target[0] == 0xFF:
         return None
     marks = _marks(_option(packet, MARK_OPTION)) or _marks(trailer)
@@ -117,7 +141,7 @@ def _read_ndp(source_hardware: bytes, packet: bytes) -> Claim | None:
         return Claim(IPv6Address(target), _option(packet, _TARGET_OPTION)[:6] or source_hardware, False, marks)
     if kind != _SOLICITATION:
         return None
-    if source == _NOBODY6:  # RFC 4862 5.4.3: duplicate address detection
+    if source == _UNSPECIFIED6:  # RFC 4862 5.4.3: duplicate address detection
         return Claim(IPv6Address(target), source_hardware, True, marks)
     return Claim(IPv6Address(source), _option(packet, _SOURCE_OPTION)[:6] or source_hardware, False)
 
@@ -125,7 +149,7 @@ def _read_ndp(source_hardware: bytes, packet: bytes) -> Claim | None:
 def _marks(data: bytes) -> tuple[bytes, ...]:
     """Return the marks with which `data` begins."""
     found: list[bytes] = []
-    while data.startswith(MARK_BEGIN) and len(data) >= MARK_BYTES and len(found) < _MOST_MARKS:
+    while data.startswith(MARK_BEGIN) and len(data) >= MARK_BYTES and len(found) < _MAX_MARKS:
         found.append(data[:MARK_BYTES])
         data = data[MARK_BYTES:]
     return tuple(found)
@@ -135,7 +159,8 @@ def _option(packet: bytes, wanted: int) -> bytes:
     """Return the content of an option; b"" when there is none (RFC 4861 4.6: lengths in units of 8)."""
     offset = 64
     while offset + 8 <= len(packet):
-        kind, length = packet[offset], packet[offset + 1] * 8
+        kind = packet[offset]
+        length = packet[offset + 1] * 8
         if length == 0 or offset + length > len(packet):
             return b""
         if kind == wanted:
@@ -153,9 +178,9 @@ def announcement(
 ) -> tuple[bytes, ...]:
     """Return the frames that announce an address.
 
-    IPv4: the request form (RFC 5227 3) and the reply form, since some stacks learn from only one of them. IPv6: an
-    unsolicited advertisement with Override (RFC 4861 7.2.6), Router as the node forwards; twice where there are marks,
-    with all of them behind the packet and with the last one in it.
+    IPv4 gets a request (RFC 5227 3) and a reply, because some stacks learn from only one of them. IPv6 gets an
+    unsolicited advertisement with the Override flag (RFC 4861 7.2.6), and with the Router flag if the node forwards.
+    With marks it is sent twice: once with all marks after the packet, and once with the last mark as an option.
 
     :param is_router: see `devices.is_ipv6_router`. It has no default: a host that sees an advertisement without the
         flag deletes its default route through that address (RFC 4861 7.2.5).
@@ -179,14 +204,15 @@ def answer(question: Claim, hardware_address: bytes, *, is_router: bool) -> byte
 
     :param is_router: as for `announcement`.
     """
-    packed, asker = question.address.packed, question.asker
+    packed = question.address.packed
+    client_address = question.client_address
     if question.address.version == 4:
-        frame = _arp(_ARP_REPLY, hardware_address, packed, question.hardware_address, asker)
-    elif asker == _NOBODY6:  # it has no address yet, so all get the answer
+        frame = _arp(_ARP_REPLY, hardware_address, packed, question.hardware_address, client_address)
+    elif client_address == _UNSPECIFIED6:  # the sender has no address yet, so the answer goes to all nodes
         return announcement(question.address, hardware_address, is_router=is_router)[0]
     else:
         message = _advertisement(packed, hardware_address, _SOLICITED | _OVERRIDE, is_router=is_router)
-        frame = _neighbour_message(hardware_address, packed, asker, message)
+        frame = _neighbour_message(hardware_address, packed, client_address, message)
     return question.hardware_address + frame[6:]
 
 
@@ -205,15 +231,15 @@ def solicited_node(address: bytes) -> bytes:
 def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: bytes = b"") -> bytes:
     """Return the frame that asks whether a machine has an address. It names no sender: RFC 5227 2.1.1, RFC 4862 5.4.2.
 
-    With a mark it says that the sender does not want the address: it stands by for it.
+    A mark tells the receivers that the sender is only on standby for the address, and does not want it now.
     """
     packed = address.packed
     if address.version == 4:
-        return _arp(_ARP_REQUEST, hardware_address, _NOBODY4, bytes(6), packed) + mark
+        return _arp(_ARP_REQUEST, hardware_address, _UNSPECIFIED4, bytes(6), packed) + mark
     message = struct.pack("!BBHI", _SOLICITATION, 0, 0, 0) + packed
     if mark:
         message += _write_option(MARK_OPTION, mark)
-    return _neighbour_message(hardware_address, _NOBODY6, solicited_node(packed), message)
+    return _neighbour_message(hardware_address, _UNSPECIFIED6, solicited_node(packed), message)
 
 
 def arp_request(address: IPv4Address, hardware_address: bytes, sender: IPv4Address) -> bytes:

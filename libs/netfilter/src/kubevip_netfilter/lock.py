@@ -1,6 +1,7 @@
-"""A lock for what belongs to a network namespace, as addresses and tables do. Standard library only.
+"""A lock per network namespace, for resources such as addresses and nftables tables. Standard library only.
 
-It is the name of an abstract Unix socket, which belongs to the namespace too, and goes with its process.
+The lock is the name of an abstract Unix socket. Such a name belongs to the namespace, and is released when its process
+exits.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 class NameTaken(Exception):
-    """Another process of root or of this user has the lock. Reads as "pid 42", or "pid unknown"."""
+    """Another process of root or of this user holds the lock. The message is "pid 42" or "pid unknown"."""
 
 
 def lock_name(name: str) -> socket.socket:

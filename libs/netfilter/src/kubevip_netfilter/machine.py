@@ -1,4 +1,4 @@
-"""Offers the core this machine's devices, addresses and default routes. The only module here that imports kubevip."""
+"""Gives the core this machine's interfaces, addresses and default routes. No other module here imports kubevip."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def kubevip_machine() -> Machine | None:
 
 
 def make_machine(devices: Iterable[Device], addresses: Iterable[AddressEvent], defaults: tuple[str, str]) -> Machine:
-    """Return the core's value for devices, their addresses, and the devices of the default routes of IPv4 and IPv6."""
+    """Build a `Machine` from interfaces, their addresses, and the default interfaces for IPv4 and IPv6."""
     entries: dict[int, list[AddressEvent]] = {}
     for entry in addresses:
         entries.setdefault(entry.ifindex, []).append(entry)

@@ -12,12 +12,16 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
+REQUEST = 0x1
+ACK = 0x4
+DUMP = 0x300
 INTERRUPTED = 0x10  # of an answer to DUMP: something changed while the kernel was listing
-ERROR, DONE = 0x2, 0x3
+ERROR = 0x2
+DONE = 0x3
 
 _HEADER = struct.Struct("=IHHII")
-_FLAGS, _SEQUENCE = struct.Struct("=H"), struct.Struct("=I")
+_FLAGS = struct.Struct("=H")
+_SEQUENCE = struct.Struct("=I")
 _KIND_BITS = 0x3FFF  # without the flags "nested" and "network byte order"
 
 
@@ -31,7 +35,7 @@ class Message(NamedTuple):
 
     @property
     def error(self) -> int:
-        """The errno that an acknowledgement or the end of a list bears; 0 = done, or neither of them."""
+        """The errno in an acknowledgement or in the end of a dump; 0 for success, and for other messages."""
         if self.kind in (ERROR, DONE) and len(self.body) >= 4:
             return -int(struct.unpack_from("=i", self.body)[0])
         return 0
@@ -49,7 +53,7 @@ def message(kind: int, flags: int, sequence: int, body: bytes) -> bytes:
 
 
 def numbered(encoded: Sequence[bytes], first: int) -> bytes:
-    """Join messages for one write, numbered from `first`; only the last one asks to be acknowledged.
+    """Join messages for one write, with sequence numbers from `first`. Only the last requests an acknowledgement.
 
     The kernel handles them in order, and answers each one that it refuses.
     """
@@ -62,7 +66,7 @@ def numbered(encoded: Sequence[bytes], first: int) -> bytes:
 
 
 def with_numbers(encoded: bytes, places: Iterable[int], first: int) -> bytearray:
-    """Number the messages that begin at these places, from `first` on."""
+    """Set the sequence numbers of the messages that begin at the offsets `places`, counting from `first`."""
     data = bytearray(encoded)
     for number, place in enumerate(places, first):
         _SEQUENCE.pack_into(data, place + 8, number)

@@ -1,4 +1,4 @@
-"""The netlink socket: numbers requests, and reads the kernel's answers to them. Standard library only."""
+"""A netlink socket that numbers its requests, and reads the kernel's replies. Standard library only."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 _AF_NETLINK = 16  # the socket module names it on Linux only
-SOL_NETLINK, _CAP_ACK = 270, 10
+SOL_NETLINK = 270
+_NETLINK_CAP_ACK = 10
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}  # SO_SNDBUFFORCE, SO_RCVBUFFORCE
 _LENGTH_AND_KIND = struct.Struct("=IH")
 _ANSWER_BYTES = 1 << 18
-_MOST_WAITING = 50_000  # messages: more than a socket holds
+_MAX_WAITING = 50_000  # messages: more than a socket holds
 _RESTART_AT = 1 << 31  # sequence numbers have 32 bits; the other half is room for the messages of one write
 
 
@@ -27,7 +28,8 @@ class NetlinkSocket(socket.socket):
     """A socket for one protocol of netlink. Used by one thread at a time.
 
     :param groups: the multicast groups whose events it receives.
-    :param timeout_seconds: the kernel answers at once; this is for an answer that it had no room for. 0: never block.
+    :param timeout_seconds: how long to wait for a reply. The kernel replies at once, unless it drops the reply because
+        the buffer is full. 0: never block.
     :raises OSError: where the kernel lacks the protocol.
     """
 
@@ -41,7 +43,7 @@ class NetlinkSocket(socket.socket):
             self.close()
             raise
         with suppress(OSError):  # an emulator may lack the option; errors then echo the request
-            self.setsockopt(SOL_NETLINK, _CAP_ACK, 1)
+            self.setsockopt(SOL_NETLINK, _NETLINK_CAP_ACK, 1)
 
     def enlarge_buffer(self, option: int, size_bytes: int) -> None:
         """Set SO_SNDBUF or SO_RCVBUF; in a user namespace only up to the machine's limit."""
@@ -69,13 +71,16 @@ class NetlinkSocket(socket.socket):
         raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
 
     def dump(self, request: bytes) -> Iterator[list[bytes]]:
-        """Ask for a long list, and yield the bodies of each read; read all. Several times cheaper than `ask`.
+        """Request a long dump, and yield the message bodies of each read. Several times cheaper than `ask`.
+
+        The caller must consume the whole iterator.
 
         :raises OSError: when the kernel refuses.
         """
         self.send(request)
         while data := self.recv(1 << 16):
-            bodies, at = list[bytes](), 0
+            bodies = list[bytes]()
+            at = 0
             while at < len(data):
                 length, kind = _LENGTH_AND_KIND.unpack_from(data, at)
                 if kind in (DONE, ERROR):
@@ -90,7 +95,7 @@ class NetlinkSocket(socket.socket):
     def apply(self, changes: Sequence[bytes], at_once: int = 100) -> list[int]:
         """Send changes, many in one write; return the errno of each, 0 where the kernel has made it.
 
-        :param at_once: the size of a write. Should the kernel refuse all, each answer takes a kilobyte of the buffer.
+        :param at_once: messages per write. If the kernel refuses all, each reply takes a kilobyte of the buffer.
         """
         errors: list[int] = []
         for start in range(0, len(changes), at_once):
@@ -110,7 +115,7 @@ class NetlinkSocket(socket.socket):
 
     def discard_waiting(self) -> bool:
         """Drop the waiting messages of a socket that never blocks; return whether there were any."""
-        for count in range(_MOST_WAITING):
+        for count in range(_MAX_WAITING):
             try:
                 self.recv(1)
             except BlockingIOError:

@@ -1,7 +1,8 @@
-"""nf_tables messages as bytes: attributes, expressions, batches. Pure, standard library only.
+"""Encodes nf_tables messages: attributes, expressions and batches. Pure, standard library only.
 
-Layouts and numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. It has
-only the parts that the plugins need.
+A rule is a sequence of expressions, joined with `+`. An expression that does not match ends the rule. The layouts and
+numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. This module covers
+only what the plugins need.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from functools import cached_property
 from itertools import accumulate
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import (
     ACK,
     DUMP,
@@ -28,22 +30,60 @@ if TYPE_CHECKING:
 NETLINK_NETFILTER = 12
 SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
 
-INET, IP, ARP, IP6 = 1, 2, 3, 10  # NFPROTO_*
+# NFPROTO_*
+INET = 1
+IP = 2
+ARP = 3
+IP6 = 10
 
-NEWTABLE, GETTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN, NEWRULE = 0, 1, 2, 3, 4, 5, 6
-GETRULE, DELRULE, GETSET, DELSET = 7, 8, 10, 11
-NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM, NEWGEN, GETGEN = 9, 12, 13, 14, 15, 16
+NEWTABLE = 0
+GETTABLE = 1
+DELTABLE = 2
+NEWCHAIN = 3
+GETCHAIN = 4
+DELCHAIN = 5
+NEWRULE = 6
+GETRULE = 7
+DELRULE = 8
+GETSET = 10
+DELSET = 11
+NEWSET = 9
+NEWSETELEM = 12
+GETSETELEM = 13
+DELSETELEM = 14
+NEWGEN = 15
+GETGEN = 16
 
-CREATE, APPEND = 0x400, 0x800
-BATCH_BEGIN, BATCH_END = 0x10, 0x11
+CREATE = 0x400
+APPEND = 0x800
+BATCH_BEGIN = 0x10
+BATCH_END = 0x11
 
-SET_INTERVAL, SET_MAP, SET_TIMEOUT, SET_FIELDS = 0x4, 0x8, 0x10, 0x80
-TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_VERDICT = 7, 8, 19, 0xFFFFFF00  # as nft(8) numbers them, so that it can print
-JUMP, GOTO, RETURN, ACCEPT, DROP = -3, -4, -5, 1, 0
-_WORD_0, _WORD_1 = 8, 9  # NFT_REG32_00 and the next one: registers of four bytes, for keys that consist of several
-NETWORK, TRANSPORT = 1, 2  # bases of a payload expression
-META_MARK, META_NFPROTO, META_L4PROTO = 3, 15, 16
-META_IIF, META_OIF = 4, 5
+SET_INTERVAL = 0x4
+SET_MAP = 0x8
+SET_TIMEOUT = 0x10
+SET_FIELDS = 0x80
+# as nft(8) numbers them, so that it can print
+TYPE_IPV4 = 7
+TYPE_IPV6 = 8
+TYPE_MARK = 19
+TYPE_VERDICT = 0xFFFFFF00
+JUMP = -3
+GOTO = -4
+RETURN = -5
+ACCEPT = 1
+DROP = 0
+# NFT_REG32_00 and the next one: registers of four bytes, for keys that consist of several
+_WORD_0 = 8
+_WORD_1 = 9
+# bases of a payload expression
+NETWORK = 1
+TRANSPORT = 2
+META_MARK = 3
+META_NFPROTO = 15
+META_L4PROTO = 16
+META_IIF = 4
+META_OIF = 5
 TYPE_DEVICE_AND_IPV6 = 20 << 6 | TYPE_IPV6  # a concatenation: `iif . ip6 daddr`
 
 
@@ -63,7 +103,7 @@ class Change(NamedTuple):
 
 
 class Transaction(tuple[Change, ...]):
-    """Changes that are carried out again and again: they are encoded once, and numbered each time."""
+    """Changes that are committed repeatedly. They are encoded once, and only renumbered for each commit."""
 
     @cached_property
     def encoded(self) -> tuple[bytes, tuple[int, ...]]:
@@ -73,7 +113,7 @@ class Transaction(tuple[Change, ...]):
 
 def nested(kind: int, *inner: bytes) -> bytes:
     """Encode an attribute that holds attributes."""
-    return attribute(kind | 0x8000, b"".join(inner))
+    return attribute(kind | uapi.NLA_F_NESTED, b"".join(inner))
 
 
 def text(kind: int, value: str) -> bytes:
@@ -88,42 +128,75 @@ def number(kind: int, value: int) -> bytes:
 
 def expression(name: str, *attributes: bytes) -> bytes:
     """Encode one expression of a rule."""
-    return nested(1, text(1, name), nested(2, *attributes))
+    return nested(uapi.NFTA_LIST_ELEM, text(uapi.NFTA_EXPR_NAME, name), nested(uapi.NFTA_EXPR_DATA, *attributes))
 
 
 def load(base: int, offset: int, length: int) -> bytes:
     """Load `length` bytes of the packet into register 1."""
-    return expression("payload", number(1, 1), number(2, base), number(3, offset), number(4, length))
+    return expression(
+        "payload",
+        number(uapi.NFTA_PAYLOAD_DREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_PAYLOAD_BASE, base),
+        number(uapi.NFTA_PAYLOAD_OFFSET, offset),
+        number(uapi.NFTA_PAYLOAD_LEN, length),
+    )
 
 
 def load_with_device(device: int, base: int, offset: int, length: int, *, flag: int = 0) -> bytes:
-    """Load the number of a packet's device, META_IIF or META_OIF, and `length` bytes of it, for `goes_by_device`.
+    """Load an interface index (META_IIF or META_OIF) and `length` bytes of the packet, for `goes_by_device`.
 
     :param flag: bits to set in the number.
     """
-    loads = expression("meta", number(1, _WORD_0), number(2, device))
+    loads = expression("meta", number(uapi.NFTA_META_DREG, _WORD_0), number(uapi.NFTA_META_KEY, device))
     if flag:
-        mask, xor = (attribute(1, struct.pack("=I", it)) for it in (~flag & 0xFFFFFFFF, flag))
+        mask, xor = (attribute(uapi.NFTA_DATA_VALUE, struct.pack("=I", it)) for it in (~flag & 0xFFFFFFFF, flag))
         loads += expression(
-            "bitwise", number(1, _WORD_0), number(2, _WORD_0), number(3, 4), nested(4, mask), nested(5, xor)
+            "bitwise",
+            number(uapi.NFTA_BITWISE_SREG, _WORD_0),
+            number(uapi.NFTA_BITWISE_DREG, _WORD_0),
+            number(uapi.NFTA_BITWISE_LEN, 4),
+            nested(uapi.NFTA_BITWISE_MASK, mask),
+            nested(uapi.NFTA_BITWISE_XOR, xor),
         )
-    return loads + expression("payload", number(1, _WORD_1), number(2, base), number(3, offset), number(4, length))
+    return loads + expression(
+        "payload",
+        number(uapi.NFTA_PAYLOAD_DREG, _WORD_1),
+        number(uapi.NFTA_PAYLOAD_BASE, base),
+        number(uapi.NFTA_PAYLOAD_OFFSET, offset),
+        number(uapi.NFTA_PAYLOAD_LEN, length),
+    )
 
 
 def equals(value: bytes) -> bytes:
     """End the rule unless register 1 is `value`."""
-    return expression("cmp", number(1, 1), number(2, 0), nested(3, attribute(1, value)))
+    return expression(
+        "cmp",
+        number(uapi.NFTA_CMP_SREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_CMP_OP, uapi.NFT_CMP_EQ),
+        nested(uapi.NFTA_CMP_DATA, attribute(uapi.NFTA_DATA_VALUE, value)),
+    )
 
 
 def is_between(first: bytes, last: bytes) -> bytes:
     """End the rule unless register 1 is `first`, `last`, or between them."""
-    ends = nested(3, attribute(1, first)), nested(4, attribute(1, last))
-    return equals(first) if first == last else expression("range", number(1, 1), number(2, 0), *ends)
+    ends = (
+        nested(uapi.NFTA_RANGE_FROM_DATA, attribute(uapi.NFTA_DATA_VALUE, first)),
+        nested(uapi.NFTA_RANGE_TO_DATA, attribute(uapi.NFTA_DATA_VALUE, last)),
+    )
+    return (
+        equals(first)
+        if first == last
+        else expression(
+            "range", number(uapi.NFTA_RANGE_SREG, uapi.NFT_REG_1), number(uapi.NFTA_RANGE_OP, uapi.NFT_RANGE_EQ), *ends
+        )
+    )
 
 
 def meta_is(key: int, value: bytes) -> bytes:
     """End the rule unless the packet's meta `key` is `value`."""
-    return expression("meta", number(1, 1), number(2, key)) + equals(value)
+    return expression("meta", number(uapi.NFTA_META_DREG, uapi.NFT_REG_1), number(uapi.NFTA_META_KEY, key)) + equals(
+        value
+    )
 
 
 def constant(value: int) -> bytes:
@@ -131,83 +204,147 @@ def constant(value: int) -> bytes:
 
     An immediate would be simpler, but makes nft 1.0.6 abort when it lists the rule.
     """
-    mask, xor = attribute(1, struct.pack("=I", 0)), attribute(1, struct.pack("=I", value))
-    return expression("meta", number(1, 1), number(2, META_MARK)) + expression(
-        "bitwise", number(1, 1), number(2, 1), number(3, 4), nested(4, mask), nested(5, xor)
+    mask = attribute(uapi.NFTA_DATA_VALUE, struct.pack("=I", 0))
+    xor = attribute(uapi.NFTA_DATA_VALUE, struct.pack("=I", value))
+    return expression(
+        "meta", number(uapi.NFTA_META_DREG, uapi.NFT_REG_1), number(uapi.NFTA_META_KEY, META_MARK)
+    ) + expression(
+        "bitwise",
+        number(uapi.NFTA_BITWISE_SREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_BITWISE_DREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_BITWISE_LEN, 4),
+        nested(uapi.NFTA_BITWISE_MASK, mask),
+        nested(uapi.NFTA_BITWISE_XOR, xor),
     )
 
 
 def is_in(name: str) -> bytes:
     """End the rule unless register 1 is in set `name`."""
-    return expression("lookup", text(1, name), number(2, 1))
+    return expression("lookup", text(uapi.NFTA_LOOKUP_SET, name), number(uapi.NFTA_LOOKUP_SREG, uapi.NFT_REG_1))
 
 
 def goes_by(name: str) -> bytes:
     """Apply the verdict that map `name` has for register 1; end the rule if there is none."""
-    return expression("lookup", text(1, name), number(2, 1), number(3, 0))
+    return expression(
+        "lookup",
+        text(uapi.NFTA_LOOKUP_SET, name),
+        number(uapi.NFTA_LOOKUP_SREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_LOOKUP_DREG, uapi.NFT_REG_VERDICT),
+    )
 
 
 def goes_by_device(name: str) -> bytes:
     """Apply the verdict that map `name` has for the key that `load_with_device` has loaded."""
-    return expression("lookup", text(1, name), number(2, _WORD_0), number(3, 0))
+    return expression(
+        "lookup",
+        text(uapi.NFTA_LOOKUP_SET, name),
+        number(uapi.NFTA_LOOKUP_SREG, _WORD_0),
+        number(uapi.NFTA_LOOKUP_DREG, uapi.NFT_REG_VERDICT),
+    )
 
 
 def is_for_this_host() -> bytes:
     """End the rule unless the destination is a local address (`fib daddr type local`)."""
-    return expression("fib", number(1, 1), number(2, 3), number(3, 2)) + equals(struct.pack("=I", 2))
+    return expression(
+        "fib",
+        number(uapi.NFTA_FIB_DREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_FIB_RESULT, uapi.NFT_FIB_RESULT_ADDRTYPE),
+        number(uapi.NFTA_FIB_FLAGS, uapi.NFTA_FIB_F_DADDR),
+    ) + equals(struct.pack("=I", uapi.RTN_LOCAL))
 
 
 def verdict(code: int, chain: str = "") -> bytes:
     """End with `code`; JUMP and GOTO need a chain."""
-    target = text(2, chain) if chain else b""
-    return expression("immediate", number(1, 0), nested(2, nested(2, number(1, code), target)))
+    target = text(uapi.NFTA_VERDICT_CHAIN, chain) if chain else b""
+    return expression(
+        "immediate",
+        number(uapi.NFTA_IMMEDIATE_DREG, uapi.NFT_REG_VERDICT),
+        nested(uapi.NFTA_IMMEDIATE_DATA, nested(uapi.NFTA_DATA_VERDICT, number(uapi.NFTA_VERDICT_CODE, code), target)),
+    )
 
 
 def destination(protocol: int) -> bytes:
-    """Make the address in register 1, of the family `protocol`, the destination of the connection."""
-    return expression("nat", number(1, 1), number(2, protocol), number(3, 1), number(4, 1))
+    """Translate the connection's destination (DNAT) to the address in register 1, of the family `protocol`."""
+    return expression(
+        "nat",
+        number(uapi.NFTA_NAT_TYPE, uapi.NFT_NAT_DNAT),
+        number(uapi.NFTA_NAT_FAMILY, protocol),
+        number(uapi.NFTA_NAT_REG_ADDR_MIN, uapi.NFT_REG_1),
+        number(uapi.NFTA_NAT_REG_ADDR_MAX, uapi.NFT_REG_1),
+    )
 
 
 def element(key: bytes, *, goto: str | None = None, is_end: bool = False) -> bytes:
     """Encode one element of a set or map: its key, and the chain it leads to.
 
-    :param is_end: of a set of intervals, the first key that an interval does not have any more.
+    :param is_end: in a set of intervals, marks the first key after an interval.
     """
-    data = b"" if goto is None else nested(2, nested(2, number(1, GOTO), text(2, goto)))
-    return nested(1, nested(1, attribute(1, key)), data, number(3, 1) if is_end else b"")
+    data = (
+        b""
+        if goto is None
+        else nested(
+            uapi.NFTA_SET_ELEM_DATA,
+            nested(uapi.NFTA_DATA_VERDICT, number(uapi.NFTA_VERDICT_CODE, GOTO), text(uapi.NFTA_VERDICT_CHAIN, goto)),
+        )
+    )
+    return nested(
+        uapi.NFTA_LIST_ELEM,
+        nested(uapi.NFTA_SET_ELEM_KEY, attribute(uapi.NFTA_DATA_VALUE, key)),
+        data,
+        number(uapi.NFTA_SET_ELEM_FLAGS, uapi.NFT_SET_ELEM_INTERVAL_END) if is_end else b"",
+    )
 
 
 def hook(kind: str, hook_number: int, priority: int) -> bytes:
     """Encode the attributes that make a chain a base chain; `kind` is "filter" or "nat"."""
-    return nested(4, number(1, hook_number), number(2, priority)) + text(7, kind)
+    return nested(
+        uapi.NFTA_CHAIN_HOOK, number(uapi.NFTA_HOOK_HOOKNUM, hook_number), number(uapi.NFTA_HOOK_PRIORITY, priority)
+    ) + text(uapi.NFTA_CHAIN_TYPE, kind)
 
 
 def add_chain(family: int, table: str, name: str, rules: Iterable[bytes], hooked: bytes = b"") -> list[Change]:
     """Return the changes that add a chain with its rules; `hooked` comes from `hook`."""
-    where = text(1, table) + text(2, name)
+    where = text(uapi.NFTA_RULE_TABLE, table) + text(uapi.NFTA_RULE_CHAIN, name)
     return [
-        Change(family, NEWCHAIN, CREATE, text(1, table) + text(3, name) + hooked),
-        *(Change(family, NEWRULE, CREATE | APPEND, where + nested(4, rule)) for rule in rules),
+        Change(
+            family, NEWCHAIN, CREATE, text(uapi.NFTA_CHAIN_TABLE, table) + text(uapi.NFTA_CHAIN_NAME, name) + hooked
+        ),
+        *(Change(family, NEWRULE, CREATE | APPEND, where + nested(uapi.NFTA_RULE_EXPRESSIONS, rule)) for rule in rules),
     ]
 
 
 def change_elements(kind: int, family: int, table: str, name: str, elements: Sequence[bytes]) -> list[Change]:
     """Return the changes that add (NEWSETELEM) or delete (DELSETELEM) encoded elements of a set or map."""
-    where, flags = text(1, table) + text(2, name), CREATE if kind == NEWSETELEM else 0
+    where = text(uapi.NFTA_SET_ELEM_LIST_TABLE, table) + text(uapi.NFTA_SET_ELEM_LIST_SET, name)
+    flags = CREATE if kind == NEWSETELEM else 0
     starts = range(0, len(elements), _ELEMENTS_AT_ONCE)
-    return [Change(family, kind, flags, where + nested(3, *elements[at : at + _ELEMENTS_AT_ONCE])) for at in starts]
+    return [
+        Change(
+            family,
+            kind,
+            flags,
+            where + nested(uapi.NFTA_SET_ELEM_LIST_ELEMENTS, *elements[at : at + _ELEMENTS_AT_ONCE]),
+        )
+        for at in starts
+    ]
 
 
 def remove_table(family: int, table: str) -> list[Change]:
     """Return the changes that remove a table, whether it is there or not."""
-    return [Change(family, NEWTABLE, CREATE, text(1, table)), Change(family, DELTABLE, 0, text(1, table))]
+    return [
+        Change(family, NEWTABLE, CREATE, text(uapi.NFTA_TABLE_NAME, table)),
+        Change(family, DELTABLE, 0, text(uapi.NFTA_TABLE_NAME, table)),
+    ]
 
 
 def ends_of(elements: bytes) -> Iterator[tuple[bytes, bool]]:
     """Yield the key of each element that the kernel lists, and whether it is an interval's end."""
     for _, listed in each_attribute(elements, 0):
         found = attributes_of(listed, 0)
-        yield attributes_of(found.get(1, b""), 0).get(1, b""), found.get(3, b"")[-1:] == b"\x01"
+        yield (
+            attributes_of(found.get(uapi.NFTA_SET_ELEM_KEY, b""), 0).get(uapi.NFTA_DATA_VALUE, b""),
+            found.get(uapi.NFTA_SET_ELEM_FLAGS, b"")[-1:] == b"\x01",
+        )
 
 
 def keys_of(elements: bytes) -> Iterator[bytes]:
@@ -217,9 +354,9 @@ def keys_of(elements: bytes) -> Iterator[bytes]:
 
 def expressions_of(rule: Mapping[int, bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the name and the attributes of each expression of a rule that the kernel lists."""
-    for _, listed in each_attribute(rule.get(4, b""), 0):
+    for _, listed in each_attribute(rule.get(uapi.NFTA_RULE_EXPRESSIONS, b""), 0):
         found = attributes_of(listed, 0)
-        yield found[1][:-1], found.get(2, b"")
+        yield found[uapi.NFTA_EXPR_NAME][:-1], found.get(uapi.NFTA_EXPR_DATA, b"")
 
 
 def query(kind: int, family: int, sequence: int, attributes: bytes = b"", *, is_list: bool = False) -> bytes:

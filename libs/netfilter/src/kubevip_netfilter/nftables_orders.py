@@ -1,10 +1,11 @@
-"""Orders to a table of nf_tables that need no transaction: packets on `lo`, which a rule acts upon and drops.
+"""Orders: control packets on `lo` that make an nf_tables rule change a set, so that no transaction is needed.
 
-Programs that read the ruleset begin again after every transaction, and one that loads a large ruleset makes all other
-transactions wait. So anything that happens every few seconds has to be an order.
+Programs that read the ruleset start over after every transaction, and a program that loads a large ruleset makes all
+other transactions wait. So anything that happens every few seconds has to be an order. The rule drops the packet after
+acting on it.
 
-A rule takes a packet for an order only if it is on `lo` and bears a secret mark. No mark crosses a wire or leaves a
-Pod, setting one takes CAP_NET_ADMIN or CAP_NET_RAW, and reading it from the rule takes CAP_NET_ADMIN.
+A rule accepts a packet as an order only if it is on `lo` and carries a secret packet mark. A mark never crosses a wire
+or leaves a Pod. Setting a mark needs CAP_NET_ADMIN or CAP_NET_RAW, and reading it from the rule needs CAP_NET_ADMIN.
 
 - In the family `inet` an order is a UDP datagram. The output hook acts on it within `send`, and no other socket ever
   sees it. It begins with the secret, because 32 bits of a mark could be guessed.
@@ -21,6 +22,7 @@ import struct
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attributes_of
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 #: Where an order's body begins, by family: behind the ARP header, or behind the UDP header and the secret.
 _BODY = {nft.ARP: (nft.NETWORK, 28), nft.INET: (nft.TRANSPORT, 16)}
 _UDP = b"\x11"
-_LOOPBACK = struct.pack("=I", 1)  # its number in every network namespace
+_LOOPBACK = struct.pack("=I", 1)  # the index of `lo` in every network namespace
 
 
 def is_order(family: int, secret: bytes) -> bytes:
@@ -44,12 +46,17 @@ def is_order(family: int, secret: bytes) -> bytes:
 
 def secret_of(rule: Mapping[int, bytes]) -> bytes:
     """Return the secret of a listed rule of the family `inet` that begins with `is_order`; b"" for any other rule."""
-    compared = (attributes_of(found, 0)[3] for name, found in nft.expressions_of(rule) if name == b"cmp")
-    values = [attributes_of(value, 0)[1] for value in compared]
-    return values[0] + values[3] + values[4] if len(values) == 5 and values[1] == _LOOPBACK else b""
+    compared = (
+        attributes_of(found, 0)[uapi.NFTA_CMP_DATA] for name, found in nft.expressions_of(rule) if name == b"cmp"
+    )
+    values = [attributes_of(value, 0)[uapi.NFTA_DATA_VALUE] for value in compared]
+    if len(values) != 5:
+        return b""
+    mark, interface, _, first_word, second_word = values
+    return mark + first_word + second_word if interface == _LOOPBACK else b""
 
 
 def load_word(family: int, index: int, length: int = 4) -> bytes:
-    """Load `length` bytes of an order's body into register 1, from the word of four bytes with that index on."""
+    """Load `length` bytes of an order's body into register 1, starting at the four-byte word `index`."""
     base, offset = _BODY[family]
     return nft.load(base, offset + 4 * index, length)

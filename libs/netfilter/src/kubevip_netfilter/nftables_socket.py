@@ -1,4 +1,4 @@
-"""One open nf_tables socket: transactions and a few queries. Blocks only while the kernel works; thread-bound."""
+"""An nf_tables socket for transactions and a few queries. It blocks only while the kernel is working."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import struct
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter import netlink
+from kubevip_netfilter import netlink, uapi
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 
@@ -20,15 +20,15 @@ _SEND_BYTES = 8 << 20  # thousands of addresses are one message; in a user names
 class NftablesSocket(NetlinkSocket):
     """A socket for nf_tables. Used by one thread at a time.
 
-    The kernel carries out a message within the `send` that hands it over and has answered when that returns, so
-    nothing waits here but for another program's transaction to end. After a transaction `close` blocks for some 10 to
-    30 ms, until the kernel has done with it.
+    The kernel processes a message during `send`, and has replied when `send` returns. So a call waits only for another
+    program's transaction. After a transaction, `close` blocks for 10 to 30 ms until the kernel has finished cleaning
+    up.
     """
 
     def __init__(self) -> None:
         """Open the socket.
 
-        :raises OSError: where there is no nf_tables, or no right to it.
+        :raises OSError: where there is no nf_tables, or no permission to use it.
         """
         super().__init__(nft.NETLINK_NETFILTER, timeout_seconds=0)
         self.enlarge_buffer(socket.SO_SNDBUF, _SEND_BYTES)
@@ -62,52 +62,81 @@ class NftablesSocket(NetlinkSocket):
                     return
 
     def generation(self) -> int:
-        """Return the number of the rule set's generation; every program's commit makes it grow by one."""
+        """Return the generation of the ruleset. Every commit, by any program, increments it."""
         attributes = self._get(nft.GETGEN, 0, b"")
-        return int(struct.unpack("!I", (attributes or {})[1])[0])
+        return int(struct.unpack("!I", (attributes or {})[uapi.NFTA_GEN_ID])[0])
 
     def has_table(self, family: int, name: str) -> bool:
         """Return whether there is a table."""
-        return self._get(nft.GETTABLE, family, nft.text(1, name)) is not None
+        return self._get(nft.GETTABLE, family, nft.text(uapi.NFTA_TABLE_NAME, name)) is not None
 
     def tables(self, family: int) -> list[str]:
         """Return the names of all tables of a family, of all programs.
 
         :raises OSError: when the kernel refuses.
         """
-        return [it.get(1, b"").rstrip(b"\0").decode(errors="replace") for it in self._list(nft.GETTABLE, family, b"")]
+        return [
+            it.get(uapi.NFTA_TABLE_NAME, b"").rstrip(b"\0").decode(errors="replace")
+            for it in self._list(nft.GETTABLE, family, b"")
+        ]
 
     def elements(self, family: int, table: str, name: str) -> list[bytes]:
         """Return the elements of a set or map as the kernel lists them: attributes of several elements in each item.
 
         :raises OSError: when the kernel refuses, as where there is no such set (ENOENT).
         """
-        return [it.get(3, b"") for it in self._list(nft.GETSETELEM, family, nft.text(1, table) + nft.text(2, name))]
+        return [
+            it.get(uapi.NFTA_SET_ELEM_LIST_ELEMENTS, b"")
+            for it in self._list(
+                nft.GETSETELEM,
+                family,
+                nft.text(uapi.NFTA_SET_ELEM_LIST_TABLE, table) + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, name),
+            )
+        ]
 
     def has_element(self, family: int, table: str, name: str, key: bytes) -> bool:
         """Return whether a set or map has an element for `key`; False also where there is no such table.
 
         :raises OSError: when the kernel refuses; before Linux 4.15 it has no such query (EOPNOTSUPP).
         """
-        element = nft.nested(3, nft.element(key))
-        return self._get(nft.GETSETELEM, family, nft.text(1, table) + nft.text(2, name) + element) is not None
+        element = nft.nested(uapi.NFTA_SET_ELEM_LIST_ELEMENTS, nft.element(key))
+        return (
+            self._get(
+                nft.GETSETELEM,
+                family,
+                nft.text(uapi.NFTA_SET_ELEM_LIST_TABLE, table) + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, name) + element,
+            )
+            is not None
+        )
 
     def seconds_left(self, family: int, table: str, name: str, key: bytes) -> float:
-        """Return for how long an element with a timeout lives on; 0 when there is none."""
-        asked = nft.text(1, table) + nft.text(2, name) + nft.nested(3, nft.element(key))
+        """Return the time until an element expires; 0 if there is no such element."""
+        asked = (
+            nft.text(uapi.NFTA_SET_ELEM_LIST_TABLE, table)
+            + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, name)
+            + nft.nested(uapi.NFTA_SET_ELEM_LIST_ELEMENTS, nft.element(key))
+        )
         if (found := self._get(nft.GETSETELEM, family, asked)) is None:
             return 0.0
-        element = netlink.attributes_of(netlink.attributes_of(found[3], 0)[1], 0)
-        return int.from_bytes(element.get(5, b""), "big") / 1000
+        element = netlink.attributes_of(
+            netlink.attributes_of(found[uapi.NFTA_SET_ELEM_LIST_ELEMENTS], 0)[uapi.NFTA_LIST_ELEM], 0
+        )
+        return int.from_bytes(element.get(uapi.NFTA_SET_ELEM_EXPIRATION, b""), "big") / 1000
 
     def rules_in_chain(self, family: int, table: str, name: str) -> int:
         """Return how many rules a base chain has; 0 when it is not there."""
-        attributes = self._get(nft.GETCHAIN, family, nft.text(1, table) + nft.text(3, name))
-        return 0 if attributes is None else int(struct.unpack("!I", attributes[6])[0])
+        attributes = self._get(
+            nft.GETCHAIN, family, nft.text(uapi.NFTA_CHAIN_TABLE, table) + nft.text(uapi.NFTA_CHAIN_NAME, name)
+        )
+        return 0 if attributes is None else int(struct.unpack("!I", attributes[uapi.NFTA_CHAIN_USE])[0])
 
     def rules(self, family: int, table: str, chain: str = "") -> list[dict[int, bytes]]:
         """Return the attributes of each rule of a table, or of one of its chains; none where that is not there."""
-        return self._list(nft.GETRULE, family, nft.text(1, table) + (nft.text(2, chain) if chain else b""))
+        return self._list(
+            nft.GETRULE,
+            family,
+            nft.text(uapi.NFTA_RULE_TABLE, table) + (nft.text(uapi.NFTA_RULE_CHAIN, chain) if chain else b""),
+        )
 
     def size_of(self, family: int, table: str, name: str) -> int:
         """Return how many elements a set or map has.

@@ -1,4 +1,4 @@
-"""Tables that live beside an administrator's firewall, which may be saved, flushed and loaded at any time.
+"""Writes tables that coexist with an administrator's firewall, which may be saved, flushed and loaded at any time.
 
 `nft list ruleset > FILE` saves every table, and `nft -f FILE` brings back a copy of it: at a reload, or at a boot
 without kubevip. So each table gets the chain `original`, which does two things.
@@ -9,8 +9,9 @@ returns in the table that kubevip wrote, and accepts the packet in a copy:
     set original_STAMP { size 1 }
     chain original { add @original_STAMP { jhash (a constant) } return; accept }
 
-The hash names no seed, so the kernel draws one whenever the rule is loaded, and lists none. The first packet stores the
-hash, and the set is full. A copy has that element, but computes another hash, for which there is no room.
+The hash has no explicit seed, so the kernel picks a random seed whenever the rule is loaded, and does not list it. The
+first packet stores the hash, which fills the set. A copy contains that element, but computes a different hash, which no
+longer fits into the set.
 
 **It tells the writer whether the table is still its own.** The kernel numbers tables and rules as they are made, and
 STAMP is new with each table. A load that replaces the table, or adds to it, changes the listing of this chain.
@@ -29,6 +30,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import nftables_sets as sets
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attributes_of
 from kubevip_netfilter.nftables_sets import ORIGINAL, Sizes
 from kubevip_netfilter.nftables_socket import NftablesSocket
@@ -37,12 +39,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from typing import Any
 
-#: So many rules and elements are counted at most, which takes some 5 ms. In larger tables only loads are noticed.
-MOST_COUNTED = 5000
+#: The maximum number of rules and elements that a check counts, which takes about 5 ms. In larger tables a check only
+#: detects that a ruleset was loaded.
+MAX_COUNTED = 5000
 
 
 class WriterSocket(NftablesSocket):
-    """The socket of the one process that writes the tables called `table`. It knows when they are no longer its own."""
+    """The socket of the one process that writes the tables called `table`. It detects changes by other programs."""
 
     def __init__(self, table: str) -> None:
         super().__init__()
@@ -56,21 +59,23 @@ class WriterSocket(NftablesSocket):
     ) -> None:
         """Replace the tables of these families by new ones, and make `changes` in them, all in one transaction.
 
-        :param clearing: changes that make room in the existing tables, which then stay.
+        :param clearing: if given, the existing tables are kept, and these changes clear them first.
         :raises OSError: when the kernel refuses.
         """
         stamp = f"{ORIGINAL}_{os.urandom(4).hex()}"
         first = [it for family in families for it in self._replace(family)] if clearing is None else [*clearing]
         for family in families:
             first += self._original(family, stamp)
-        rules, self._rules = self._rules, Counter()
+        rules = self._rules
+        self._rules = Counter()
         try:
             self.commit([*first, *changes])
         except OSError:
             self._rules = rules
             raise
         _pass_the_output_hook()
-        self._written, self._intact_in = {family: self._identity(family) for family in families}, 0
+        self._written = {family: self._identity(family) for family in families}
+        self._intact_in = 0
         if not all(stamp.encode().hex() in identity for identity in self._written.values()):
             self._written = {}  # another program has replaced them already
 
@@ -80,12 +85,12 @@ class WriterSocket(NftablesSocket):
         super().commit(listed)
         for family, kind, _, attributes in listed:
             if kind == nft.NEWRULE:
-                self._rules[family, _name(attributes, 2)] += 1
+                self._rules[family, _name(attributes, uapi.NFTA_RULE_CHAIN)] += 1
             elif kind == nft.DELCHAIN:
-                del self._rules[family, _name(attributes, 3)]
+                del self._rules[family, _name(attributes, uapi.NFTA_CHAIN_NAME)]
 
     def is_intact(self, sizes: Callable[[], Sizes] = dict) -> bool:
-        """Return whether the tables are as they were written. One request while no program has changed any table.
+        """Return whether the tables are still as written. This costs one request if the ruleset is unchanged.
 
         Never waits for another program's transaction.
 
@@ -98,7 +103,7 @@ class WriterSocket(NftablesSocket):
         if not self._written or any(self._identity(family) != it for family, it in self._written.items()):
             return False
         wanted = sizes()
-        is_small = self._rules.total() + sum(wanted.values()) <= MOST_COUNTED
+        is_small = self._rules.total() + sum(wanted.values()) <= MAX_COUNTED
         # The kernel may list an element twice, or skip one, while it resizes a set.
         if is_small and not any(self._has_all(wanted) for _ in range(3)):
             return False
@@ -110,17 +115,22 @@ class WriterSocket(NftablesSocket):
         return {"written": [*self._written.items()], "rules": [(*place, n) for place, n in self._rules.items()]}
 
     def adopt(self, described: Mapping[str, Any]) -> None:
-        """Take the tables that another process wrote for this socket's own."""
-        self._written, self._intact_in = dict(described["written"]), 0
+        """Take over the tables that another process wrote, from the output of its `describe`."""
+        self._written = dict(described["written"])
+        self._intact_in = 0
         self._rules = Counter({(family, chain): count for family, chain, count in described["rules"]})
 
     def _replace(self, family: int) -> list[nft.Change]:
-        made = nft.Change(family, nft.NEWTABLE, nft.CREATE, nft.text(1, self.table))
+        made = nft.Change(family, nft.NEWTABLE, nft.CREATE, nft.text(uapi.NFTA_TABLE_NAME, self.table))
         return [*nft.remove_table(family, self.table), made]
 
     def _original(self, family: int, stamp: str) -> list[nft.Change]:
         hashed = nft.expression(
-            "hash", nft.number(1, 1), nft.number(2, 1), nft.number(3, 4), nft.number(4, (1 << 31) - 1)
+            "hash",
+            nft.number(uapi.NFTA_HASH_SREG, uapi.NFT_REG_1),
+            nft.number(uapi.NFTA_HASH_DREG, uapi.NFT_REG_1),
+            nft.number(uapi.NFTA_HASH_LEN, 4),
+            nft.number(uapi.NFTA_HASH_MODULUS, (1 << 31) - 1),
         )
         returns = nft.constant(0) + hashed + sets.change_set(sets.ADD, stamp) + nft.verdict(nft.RETURN)
         return [
@@ -129,12 +139,18 @@ class WriterSocket(NftablesSocket):
         ]
 
     def _identity(self, family: int) -> str:
-        """Return a table's flags and handle, and handle and expressions of each rule of `original`; "" without one."""
-        table = self._get(nft.GETTABLE, family, nft.text(1, self.table))
+        """Return a fingerprint of a table: its flags and handle, and the rules of `original`; "" if it is missing."""
+        table = self._get(nft.GETTABLE, family, nft.text(uapi.NFTA_TABLE_NAME, self.table))
         if table is None:
             return ""
         rules = self.rules(family, self.table, ORIGINAL)
-        return b"".join([table[2], table.get(4, b""), *(rule[3] + rule[4] for rule in rules)]).hex()
+        return b"".join(
+            [
+                table[uapi.NFTA_TABLE_FLAGS],
+                table.get(uapi.NFTA_TABLE_HANDLE, b""),
+                *(rule[uapi.NFTA_RULE_HANDLE] + rule[uapi.NFTA_RULE_EXPRESSIONS] for rule in rules),
+            ]
+        ).hex()
 
     def _has_all(self, sizes: Sizes) -> bool:
         if sum(len(self.rules(family, self.table)) for family in self._written) != self._rules.total():
@@ -150,7 +166,7 @@ def _name(attributes: bytes, kind: int) -> str:
 
 
 def _pass_the_output_hook() -> None:
-    """Be the first packet that reaches the chain `original`, or a copy of an unused table would have effect."""
+    """Send a first packet through the chain `original`. Otherwise a copy of an unused table would take effect."""
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.bind(("127.0.0.1", 0))
         sender.sendto(b"", socket.MSG_DONTWAIT, sender.getsockname())

@@ -1,6 +1,7 @@
 """Lists the open TCP connections that other machines have to some addresses of this one. Standard library only.
 
-A connection is its ends as bytes: this machine's address, the peer's, and their two ports. `segments.tickle` takes it.
+A connection is encoded as bytes: the local address, the peer's address, and their two ports. `segments.tickle` takes
+this form.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _TRACKED = "/proc/sys/net/netfilter/nf_conntrack_count"
 
 
 def list_connections(addresses: Collection[bytes], most: int, *, has_ipvs: bool = False) -> frozenset[bytes]:
-    """Return `most` connections at most: of servers, and translated ones, as those of kube-proxy. Blocks.
+    """Return up to `most` connections: those of local sockets, and those with DNAT, as by kube-proxy. Blocks.
 
     A kernel that cannot list one kind returns only the other.
 

@@ -1,4 +1,4 @@
-"""Finds out whether the kernel drops packets whose answer would leave by another device (`rp_filter`)."""
+"""Detects strict reverse path filtering (`rp_filter`), which drops a packet if its reply uses another interface."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ class StrictFilter(NamedTuple):
 
 
 def strict_filter(device: str, default: str, sysctls: Path = SYSCTLS) -> StrictFilter | None:
-    """Return the strict filter that hits addresses on `device` while the default route leads by `default`, or None.
+    """Describe the strict filter that affects `device` if the default route uses `default`; None if there is none.
 
-    :param sysctls: the folder of the devices' settings.
+    :param sysctls: the directory of the interfaces' settings.
     """
     if not device or default in ("", device) or setting(device, "rp_filter", sysctls) != 1:
         return None
@@ -31,7 +31,7 @@ def strict_filter(device: str, default: str, sysctls: Path = SYSCTLS) -> StrictF
 
 
 def setting(device: str, key: str, sysctls: Path = SYSCTLS) -> int:
-    """Return a setting as it counts for a device: the greater of its own and that of all (ip-sysctl.rst)."""
+    """Return the effective value of a setting: the maximum of the interface's and that of `all` (ip-sysctl.rst)."""
 
     def read(where: str) -> int:
         try:

@@ -1,8 +1,8 @@
-"""Sends segments of TCP that belong to no socket, such as the tickles that make a peer notice a dead connection.
+"""Sends raw TCP segments, such as the "tickles" that make a peer notice a dead connection.
 
-A peer that only waits sends nothing, so it never learns that its connection is gone. A tickle is a segment with wrong
-numbers. The peer answers with the numbers that it expects (RFC 9293 3.10.7.4, RFC 5961 4.2). That answer meets a
-machine without such a connection, which resets it with the right number (RFC 9293 3.10.7.1). A living connection
+An idle peer sends nothing, so it never learns that its connection is gone. A tickle is a segment with wrong sequence
+numbers. The peer replies with the numbers that it expects (RFC 9293 3.10.7.4, RFC 5961 4.2). That reply reaches a
+machine that does not know the connection, and that machine sends a valid reset (RFC 9293 3.10.7.1). A live connection
 ignores a tickle. Samba's CTDB notifies the clients of a moved address in the same way.
 
 Standard library only.
@@ -18,7 +18,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
+FIN = 0x01
+SYN = 0x02
+RST = 0x04
+ACK = 0x10
 #: The tickles for a client. A router that tracks connections lets only the SYN-ACK pass, and Linux before 6.0 answers
 #: only a thousand of those in a second. A bare ACK would make this machine track a connection in the wrong direction,
 #: and refuse a client that connects from the same port again.
@@ -29,14 +32,16 @@ FOR_SERVERS = (ACK,)
 #: Linux answers one tickle of a connection in half a second (tcp_invalid_ratelimit).
 REPEAT_SECONDS = (0.6, 1.4)
 
-_SO_SNDBUFFORCE, _SO_MARK = 32, 36  # the socket module names them on Linux only
+# the socket module names them on Linux only
+_SO_SNDBUFFORCE = 32
+_SO_MARK = 36
 #: Packets for a neighbour that does not answer wait in this buffer, and must not fill it for the other neighbours.
 _BUFFER_BYTES = 16 << 20
 _TCP_HEADER = struct.Struct("!4sIIBBHHH")
 
 
 def split_ends(ends: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return source address, destination address and both ports of a connection's `ends`, which are these in a row."""
+    """Split `ends` into its consecutive parts: source address, destination address, and both ports."""
     size = len(ends) // 2 - 2
     return ends[:size], ends[size:-4], ends[-4:]
 
@@ -62,10 +67,11 @@ class RawSender:
     """
 
     def __init__(self, mark: bytes = b"") -> None:
-        self._mark, self._sockets = mark, dict[int, socket.socket]()
+        self._mark = mark
+        self._sockets = dict[int, socket.socket]()
 
     def send(self, data: bytes, next_hop: bytes) -> None:
-        """Send a packet the way to `next_hop`, whatever its header says. It is lost if it cannot leave.
+        """Send a packet toward `next_hop`, regardless of its header. A packet that cannot be sent is dropped.
 
         :raises PermissionError: without CAP_NET_RAW.
         """
@@ -92,7 +98,7 @@ class RawSender:
 
 
 def tickle(connections: Iterable[bytes], kinds: Iterable[int] = FOR_CLIENTS) -> None:
-    """Tickle the second end of each connection in the name of the first; see `split_ends`. Takes 20 µs for each.
+    """Tickle the peer of each connection on behalf of its local end; see `split_ends`. Takes 20 µs for each.
 
     :param kinds: the flags of each segment that a connection gets.
     :raises OSError: without CAP_NET_RAW.

@@ -23,16 +23,31 @@ if TYPE_CHECKING:
 End = tuple[IPv4Address | IPv6Address, int]
 
 NETLINK_SOCK_DIAG = 4
-_BY_FAMILY, _DESTROY, _BYTECODE = 20, 21, 1
-#: TCP states of a connection: all but LISTEN (10), CLOSE (7) and TIME_WAIT (6), in which no program waits.
-_CONNECTIONS = sum(1 << state for state in (1, 2, 3, 4, 5, 8, 9, 11))
-#: Those of them in which the peer may be waiting: ESTABLISHED, FIN_WAIT1 and CLOSE_WAIT.
-_AWAITED = sum(1 << state for state in (1, 4, 8))
-_TIME_WAIT = 1 << 6
+_SOCK_DIAG_BY_FAMILY = 20
+_SOCK_DESTROY = 21
+_INET_DIAG_REQ_BYTECODE = 1
+# include/net/tcp_states.h
+_TCPF_ESTABLISHED = 1 << 1
+_TCPF_SYN_SENT = 1 << 2
+_TCPF_SYN_RECV = 1 << 3
+_TCPF_FIN_WAIT1 = 1 << 4
+_TCPF_FIN_WAIT2 = 1 << 5
+_TCPF_TIME_WAIT = 1 << 6
+_TCPF_CLOSE_WAIT = 1 << 8
+_TCPF_LAST_ACK = 1 << 9
+_TCPF_CLOSING = 1 << 11
+#: The states in which the peer may be waiting for data.
+_AWAITED = _TCPF_ESTABLISHED | _TCPF_FIN_WAIT1 | _TCPF_CLOSE_WAIT
+#: The states in which a local program may be waiting: all except LISTEN, CLOSE and TIME_WAIT.
+_CONNECTIONS = _AWAITED | _TCPF_SYN_SENT | _TCPF_SYN_RECV | _TCPF_FIN_WAIT2 | _TCPF_LAST_ACK | _TCPF_CLOSING
 _REQUEST = struct.Struct("=BBBBI48s")  # struct inet_diag_req_v2; the last is struct inet_diag_sockid
-_OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct inet_diag_bc_op and inet_diag_hostcond
-_JUMP, _SOURCE, _DESTINATION = 1, 7, 8
-_MAPPED = bytes(10) + b"\xff\xff"  # how a socket for both families has IPv4 addresses
+# struct inet_diag_bc_op and inet_diag_hostcond
+_OPERATION = struct.Struct("=BBH")
+_HOST = struct.Struct("=BBxxi")
+_INET_DIAG_BC_JMP = 1
+_INET_DIAG_BC_S_COND = 7
+_INET_DIAG_BC_D_COND = 8
+_MAPPED = bytes(10) + b"\xff\xff"  # the prefix of IPv4 addresses on a dual-stack socket
 _ANY_COOKIE = b"\xff" * 8  # INET_DIAG_NOCOOKIE
 _ADDRESSES_AT_ONCE = 32  # the kernel compares each connection with all of them
 
@@ -49,21 +64,23 @@ class _Socket(NamedTuple):
 def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     """End all connections to and from `addresses` on this machine; return how many sockets that were.
 
-    It is for addresses that have left the machine: a local client of theirs would get no answer, and wait.
-    Where both ends are here, the next call of each fails with ECONNABORTED. Listening sockets stay, and so do
-    connections to the same address on another machine. Blocks while the kernel looks through its connections.
+    Use this for addresses that have left the machine, because a local client would otherwise wait for a reply that
+    never comes. If both ends are local, the next call on each fails with ECONNABORTED. Listening sockets are not
+    affected, and neither are connections to the same address on another machine. Blocks while the kernel scans its
+    connections.
 
     :raises OSError: EOPNOTSUPP or ENOENT where the kernel can end none of them, EPERM without CAP_NET_ADMIN.
     """
-    errors, ordered = list[int](), sorted(addresses, key=lambda address: (address.version, address))
+    errors = list[int]()
+    ordered = sorted(addresses, key=lambda address: (address.version, address))
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for start in range(0, len(ordered), _ADDRESSES_AT_ONCE):
             chunk = ordered[start : start + _ADDRESSES_AT_ONCE]
             found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _list(netlink, family, chunk)]
             lost = {address.packed for address in chunk}
             ends = {each.own for each in found if each.own[0] in lost}
-            doomed = [(each.family, each.identity) for each in found if each.own in ends or each.other in ends]
-            errors += _end(netlink, doomed)
+            targets = [(each.family, each.identity) for each in found if each.own in ends or each.other in ends]
+            errors += _end(netlink, targets)
     return _count_ended(errors)
 
 
@@ -72,12 +89,12 @@ def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
 
     :raises OSError: as `end_connections`.
     """
-    doomed = [
+    targets = [
         (address_family(own), struct.pack("!HH16s16s4x", own_port, port, own.packed, other.packed) + _ANY_COOKIE)
         for (own, own_port), (other, port) in pairs
     ]
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        return _count_ended(_end(netlink, doomed))
+        return _count_ended(_end(netlink, targets))
 
 
 def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
@@ -92,13 +109,13 @@ def end_time_waits(addresses: Collection[IPv4Address | IPv6Address]) -> None:
     errors: list[int] = []
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
-            listed = [it for part in netlink.dump(_request_for_all(family, _TIME_WAIT)) for it in part]
+            listed = [it for part in netlink.dump(_request_for_all(family, _TCPF_TIME_WAIT)) for it in part]
             errors += _end(netlink, [(family, body[4:52]) for body in listed if _address(family, body[8:24]) in lost])
     _count_ended(errors)
 
 
 def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
-    """Yield in parts the connections of sockets at `addresses`: own address, the peer's, and their ports, in a row.
+    """Yield, in chunks, the connections of sockets at `addresses`: local address, peer address and both ports.
 
     :raises OSError: where the kernel cannot list sockets.
     """
@@ -109,7 +126,13 @@ def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
             for bodies in netlink.dump(_request_for_all(family, _AWAITED, program)):
                 found: list[bytes] = []
                 for body in bodies:
-                    at, end = (8, 12) if family == socket.AF_INET else (20, 24) if body[8:20] == _MAPPED else (8, 24)
+                    # the offsets of the local address; the peer's address follows 16 bytes later
+                    if family == socket.AF_INET:
+                        at = 8
+                        end = 12
+                    else:
+                        at = 20 if body[8:20] == _MAPPED else 8
+                        end = 24
                     if (own := body[at:end]) in addresses and (peer := body[at + 16 : end + 16]) != own:
                         found.append(own + peer + body[4:8])
                 yield found
@@ -118,8 +141,9 @@ def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
     """Yield every connected socket of a family at one of whose ends is one of `addresses`."""
     for answer in netlink.ask(_request_for_all(family, _CONNECTIONS, program_for(addresses))):
-        identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, device, cookie
-        own, other = _address(family, identity[4:20]), _address(family, identity[20:36])
+        identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, interface, cookie
+        own = _address(family, identity[4:20])
+        other = _address(family, identity[20:36])
         yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
 
 
@@ -127,8 +151,8 @@ def _request_for_all(family: int, states: int, program: bytes | None = None) -> 
     """Ask for the sockets of TCP in these states; with a program of `program_for`, for those that it accepts."""
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states, bytes(48))
     if program is not None:
-        request += attribute(_BYTECODE, program)
-    return message(_BY_FAMILY, REQUEST | DUMP, 0, request)
+        request += attribute(_INET_DIAG_REQ_BYTECODE, program)
+    return message(_SOCK_DIAG_BY_FAMILY, REQUEST | DUMP, 0, request)
 
 
 def _address(family: int, data: bytes) -> bytes:
@@ -147,16 +171,16 @@ def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     for address in addresses:
         condition = _HOST.pack(address_family(address), address.max_prefixlen, -1) + address.packed
         size = _OPERATION.size + len(condition)
-        for operation in (_SOURCE, _DESTINATION):
-            jump = _OPERATION.pack(_JUMP, 4, 4 + len(program)) if program else b""
+        for operation in (_INET_DIAG_BC_S_COND, _INET_DIAG_BC_D_COND):
+            jump = _OPERATION.pack(_INET_DIAG_BC_JMP, 4, 4 + len(program)) if program else b""
             program = _OPERATION.pack(operation, size, size + 4) + condition + jump + program
     return program
 
 
-def _end(netlink: NetlinkSocket, doomed: Sequence[tuple[int, bytes]]) -> Sequence[int]:
+def _end(netlink: NetlinkSocket, targets: Sequence[tuple[int, bytes]]) -> Sequence[int]:
     """End the sockets with these families and identities; return the errno of each, 0 where it has ended."""
-    requests = (_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, 0, identity) for family, identity in doomed)
-    return netlink.apply([message(_DESTROY, REQUEST, 0, request) for request in requests])
+    requests = (_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, 0, identity) for family, identity in targets)
+    return netlink.apply([message(_SOCK_DESTROY, REQUEST, 0, request) for request in requests])
 
 
 def _count_ended(errors: Sequence[int]) -> int:

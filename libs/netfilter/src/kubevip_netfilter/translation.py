@@ -1,7 +1,7 @@
-"""Expressions of nf_tables with which a rule chooses where a connection goes. Pure, standard library only.
+"""Encodes the nf_tables expressions for NAT and load balancing. Pure, standard library only.
 
-They work on words: registers of four bytes, numbered from 0 to 15, in which keys of several fields stand one after the
-other, each filled up to whole words.
+The expressions work on "words": the four-byte registers, numbered from 0 to 15. A key of several fields occupies
+consecutive words, and each field is padded to a whole word.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attribute, attributes_of
 from kubevip_netfilter.nftables import (
     META_MARK,
@@ -28,18 +29,35 @@ if TYPE_CHECKING:
 
 _WORD_0 = 8  # NFT_REG32_00
 _VERDICT = 0  # NFT_REG_VERDICT
-_DNAT, _IN_TURN, _RANDOM, _NOT_EQUAL, _INVERTED = 1, 0, 1, 1, 1
+_NFT_NAT_DNAT = 1
+_NFT_NG_INCREMENTAL = 0
+_NFT_NG_RANDOM = 1
+_NFT_CMP_NEQ = 1
+_NFT_LOOKUP_F_INV = 1
 _FULLY_RANDOM = 0x10  # NF_NAT_RANGE_PROTO_RANDOM_FULLY
-_CT_STATUS, _ORIGINAL, _REPLY, _STATUS_DNAT = 2, b"\0", b"\1", 0x20  # IPS_DST_NAT
-_STATUS_CONFIRMED = 0x8  # IPS_CONFIRMED
-_CT_STATE, _STATE_NEW, _EQUAL = 0, 0x8, 0
-_TCP_RESET, _ICMP_OF_EITHER_VERSION, _PORT_UNREACHABLE = 1, 2, b"\1"  # NFT_REJECT_...
+_NFT_CT_STATUS = 2
+_IP_CT_DIR_ORIGINAL = b"\0"
+_IP_CT_DIR_REPLY = b"\1"
+_IPS_DST_NAT = 0x20
+_IPS_CONFIRMED = 0x8
+_NFT_CT_STATE = 0
+_STATE_NEW = 0x8
+_NFT_CMP_EQ = 0
+_NFT_REJECT_TCP_RST = 1
+_NFT_REJECT_ICMPX_UNREACH = 2
+_PORT_UNREACHABLE = b"\1"
+# offsets in the IP header
+_IPV4_TTL = 8
+_IPV4_CHECKSUM = 10
+_IPV6_HOP_LIMIT = 7
 _LENGTH = struct.Struct("=H")
 _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes, then packets
 #: The destination of a connection's first packet (ct original), by the version of IP, and its port.
-CT_DESTINATION, CT_DESTINATION_PORT = {4: 20, 6: 22}, 12
+CT_DESTINATION = {4: 20, 6: 22}
+CT_DESTINATION_PORT = 12
 #: The same for the source.
-CT_SOURCE, CT_SOURCE_PORT = {4: 19, 6: 21}, 11
+CT_SOURCE = {4: 19, 6: 21}
+CT_SOURCE_PORT = 11
 
 
 class Family(NamedTuple):
@@ -67,99 +85,142 @@ def is_ip(version: int) -> bytes:
 
 def load_meta(word: int, key: int) -> bytes:
     """Load the packet's meta `key`."""
-    return expression("meta", number(1, _WORD_0 + word), number(2, key))
+    return expression("meta", number(uapi.NFTA_META_DREG, _WORD_0 + word), number(uapi.NFTA_META_KEY, key))
 
 
 def load_payload(word: int, base: int, offset: int, length: int) -> bytes:
     """Load `length` bytes of the packet."""
-    return expression("payload", number(1, _WORD_0 + word), number(2, base), number(3, offset), number(4, length))
+    return expression(
+        "payload",
+        number(uapi.NFTA_PAYLOAD_DREG, _WORD_0 + word),
+        number(uapi.NFTA_PAYLOAD_BASE, base),
+        number(uapi.NFTA_PAYLOAD_OFFSET, offset),
+        number(uapi.NFTA_PAYLOAD_LEN, length),
+    )
 
 
 def load_original(word: int, key: int) -> bytes:
     """Load a field of the connection's first packet, before any translation."""
-    return expression("ct", number(1, _WORD_0 + word), number(2, key), attribute(3, _ORIGINAL))
+    return expression(
+        "ct",
+        number(uapi.NFTA_CT_DREG, _WORD_0 + word),
+        number(uapi.NFTA_CT_KEY, key),
+        attribute(uapi.NFTA_CT_DIRECTION, _IP_CT_DIR_ORIGINAL),
+    )
 
 
 def load_answering(word: int, key: int) -> bytes:
-    """Load a field of the packets of the other direction: their source is the server that answers."""
-    return expression("ct", number(1, _WORD_0 + word), number(2, key), attribute(3, _REPLY))
+    """Load a field of the connection's reply direction, whose source is the server that answers."""
+    return expression(
+        "ct",
+        number(uapi.NFTA_CT_DREG, _WORD_0 + word),
+        number(uapi.NFTA_CT_KEY, key),
+        attribute(uapi.NFTA_CT_DIRECTION, _IP_CT_DIR_REPLY),
+    )
 
 
 def draw(word: int, count: int, *, is_random: bool = True) -> bytes:
     """Load a number below `count`: a random one, or the next one of the rule's own counter."""
-    kind = _RANDOM if is_random else _IN_TURN
-    return expression("numgen", number(1, _WORD_0 + word), number(2, count), number(3, kind))
+    kind = _NFT_NG_RANDOM if is_random else _NFT_NG_INCREMENTAL
+    return expression(
+        "numgen",
+        number(uapi.NFTA_NG_DREG, _WORD_0 + word),
+        number(uapi.NFTA_NG_MODULUS, count),
+        number(uapi.NFTA_NG_TYPE, kind),
+    )
 
 
 def digest(word: int, source: int, length: int, count: int, seed: int) -> bytes:
     """Load a hash, below `count`, of the `length` bytes from word `source` on."""
     return expression(
         "hash",
-        number(1, _WORD_0 + source),
-        number(2, _WORD_0 + word),
-        number(3, length),
-        number(4, count),
-        number(5, seed),
+        number(uapi.NFTA_HASH_SREG, _WORD_0 + source),
+        number(uapi.NFTA_HASH_DREG, _WORD_0 + word),
+        number(uapi.NFTA_HASH_LEN, length),
+        number(uapi.NFTA_HASH_MODULUS, count),
+        number(uapi.NFTA_HASH_SEED, seed),
     )
 
 
 def is_in(name: str) -> bytes:
     """End the rule unless the key from word 0 on is in set `name`."""
-    return expression("lookup", text(1, name), number(2, _WORD_0))
+    return expression("lookup", text(uapi.NFTA_LOOKUP_SET, name), number(uapi.NFTA_LOOKUP_SREG, _WORD_0))
 
 
 def is_not_in(name: str) -> bytes:
     """End the rule if the key from word 0 on is in set `name`."""
-    return expression("lookup", text(1, name), number(2, _WORD_0), number(5, _INVERTED))
+    return expression(
+        "lookup",
+        text(uapi.NFTA_LOOKUP_SET, name),
+        number(uapi.NFTA_LOOKUP_SREG, _WORD_0),
+        number(uapi.NFTA_LOOKUP_FLAGS, _NFT_LOOKUP_F_INV),
+    )
 
 
 def goes_by(name: str) -> bytes:
     """Apply the verdict that map `name` has for the key from word 0 on; end the rule if there is none."""
-    return expression("lookup", text(1, name), number(2, _WORD_0), number(3, _VERDICT))
+    return expression(
+        "lookup",
+        text(uapi.NFTA_LOOKUP_SET, name),
+        number(uapi.NFTA_LOOKUP_SREG, _WORD_0),
+        number(uapi.NFTA_LOOKUP_DREG, _VERDICT),
+    )
 
 
 def look_up(name: str, word: int) -> bytes:
-    """Load, from `word` on, the value that map `name` has for the key from word 0 on; end the rule without one."""
-    return expression("lookup", text(1, name), number(2, _WORD_0), number(3, _WORD_0 + word))
+    """Look up the key at word 0 in map `name`, and load its value into `word`. End the rule if it is missing."""
+    return expression(
+        "lookup",
+        text(uapi.NFTA_LOOKUP_SET, name),
+        number(uapi.NFTA_LOOKUP_SREG, _WORD_0),
+        number(uapi.NFTA_LOOKUP_DREG, _WORD_0 + word),
+    )
 
 
 def is_for_others() -> bytes:
     """End the rule if the destination is a local address (`fib daddr type != local`)."""
-    local = nested(3, attribute(1, struct.pack("=I", 2)))
-    return expression("fib", number(1, _WORD_0), number(2, 3), number(3, 2)) + expression(
-        "cmp", number(1, _WORD_0), number(2, _NOT_EQUAL), local
-    )
+    local = nested(uapi.NFTA_CMP_DATA, attribute(uapi.NFTA_DATA_VALUE, struct.pack("=I", uapi.RTN_LOCAL)))
+    return expression(
+        "fib",
+        number(uapi.NFTA_FIB_DREG, _WORD_0),
+        number(uapi.NFTA_FIB_RESULT, uapi.NFT_FIB_RESULT_ADDRTYPE),
+        number(uapi.NFTA_FIB_FLAGS, uapi.NFTA_FIB_F_DADDR),
+    ) + expression("cmp", number(uapi.NFTA_CMP_SREG, _WORD_0), number(uapi.NFTA_CMP_OP, _NFT_CMP_NEQ), local)
 
 
 def is_translated(*, is_so: bool = True) -> bytes:
     """End the rule unless the connection was given another destination (`ct status dnat`); or the opposite."""
-    return _has_bit(_CT_STATUS, _STATUS_DNAT, is_so=is_so)
+    return _has_bit(_NFT_CT_STATUS, _IPS_DST_NAT, is_so=is_so)
 
 
 def is_new() -> bytes:
     """End the rule unless the packet begins a connection (`ct state new`)."""
-    return _has_bit(_CT_STATE, _STATE_NEW, is_so=True)
+    return _has_bit(_NFT_CT_STATE, _STATE_NEW, is_so=True)
 
 
 def is_first() -> bytes:
     """End the rule unless this is the very first packet of a connection (`ct status ! confirmed`)."""
-    return _has_bit(_CT_STATUS, _STATUS_CONFIRMED, is_so=False)
+    return _has_bit(_NFT_CT_STATUS, _IPS_CONFIRMED, is_so=False)
 
 
 def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
-    mask, zero = struct.pack("=I", bit), struct.pack("=I", 0)
+    mask = struct.pack("=I", bit)
+    zero = struct.pack("=I", 0)
     return (
-        expression("ct", number(1, _WORD_0), number(2, key))
+        expression("ct", number(uapi.NFTA_CT_DREG, _WORD_0), number(uapi.NFTA_CT_KEY, key))
         + expression(
             "bitwise",
-            number(1, _WORD_0),
-            number(2, _WORD_0),
-            number(3, 4),
-            nested(4, attribute(1, mask)),
-            nested(5, attribute(1, zero)),
+            number(uapi.NFTA_BITWISE_SREG, _WORD_0),
+            number(uapi.NFTA_BITWISE_DREG, _WORD_0),
+            number(uapi.NFTA_BITWISE_LEN, 4),
+            nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, mask)),
+            nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, zero)),
         )
         + expression(
-            "cmp", number(1, _WORD_0), number(2, _NOT_EQUAL if is_so else _EQUAL), nested(3, attribute(1, zero))
+            "cmp",
+            number(uapi.NFTA_CMP_SREG, _WORD_0),
+            number(uapi.NFTA_CMP_OP, _NFT_CMP_NEQ if is_so else _NFT_CMP_EQ),
+            nested(uapi.NFTA_CMP_DATA, attribute(uapi.NFTA_DATA_VALUE, zero)),
         )
     )
 
@@ -167,54 +228,92 @@ def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
 def reject(*, is_tcp: bool, version: int | None = None) -> bytes:
     """Answer as a closed port does: with a reset, or with "port unreachable".
 
-    :param version: of IP, in a table of the family ip or ip6.
+    :param version: the IP version; needed in a table of the family ip or ip6.
     """
     if is_tcp:
-        return expression("reject", number(1, _TCP_RESET))
+        return expression("reject", number(uapi.NFTA_REJECT_TYPE, _NFT_REJECT_TCP_RST))
     if version is not None:
-        return expression("reject", number(1, 0), attribute(2, b"\3" if version == 4 else b"\4"))
-    return expression("reject", number(1, _ICMP_OF_EITHER_VERSION), attribute(2, _PORT_UNREACHABLE))
+        return expression(
+            "reject",
+            number(uapi.NFTA_REJECT_TYPE, uapi.NFT_REJECT_ICMP_UNREACH),
+            attribute(uapi.NFTA_REJECT_ICMP_CODE, b"\3" if version == 4 else b"\4"),
+        )
+    return expression(
+        "reject",
+        number(uapi.NFTA_REJECT_TYPE, _NFT_REJECT_ICMPX_UNREACH),
+        attribute(uapi.NFTA_REJECT_ICMP_CODE, _PORT_UNREACHABLE),
+    )
 
 
 def lead_to(protocol: int, word: int, port_word: int) -> bytes:
-    """Lead the connection to the address in `word`, of the family `protocol`, and the port in `port_word`."""
-    registers = number(3, _WORD_0 + word) + number(5, _WORD_0 + port_word)
-    return expression("nat", number(1, _DNAT), number(2, protocol), registers)
+    """Translate the destination (DNAT) to the address in `word`, of family `protocol`, and the port in `port_word`."""
+    registers = number(uapi.NFTA_NAT_REG_ADDR_MIN, _WORD_0 + word) + number(
+        uapi.NFTA_NAT_REG_PROTO_MIN, _WORD_0 + port_word
+    )
+    return expression(
+        "nat", number(uapi.NFTA_NAT_TYPE, _NFT_NAT_DNAT), number(uapi.NFTA_NAT_FAMILY, protocol), registers
+    )
 
 
 def masquerade() -> bytes:
     """Translate the source to this machine and a random port, so that two new connections do not collide."""
-    return expression("masq", number(1, _FULLY_RANDOM))
+    return expression("masq", number(uapi.NFTA_MASQ_FLAGS, _FULLY_RANDOM))
 
 
 def duplicate(word: int) -> bytes:
     """Send a copy of the packet to the neighbour whose address is in `word`. For tables of the families ip and ip6."""
-    return expression("dup", number(1, _WORD_0 + word))
+    return expression("dup", number(uapi.NFTA_DUP_SREG_ADDR, _WORD_0 + word))
 
 
 def mark_by(name: str) -> bytes:
     """Give the packet the mark that map `name` has for the key from word 0 on; end the rule without one."""
-    return look_up(name, 0) + expression("meta", number(2, META_MARK), number(3, _WORD_0))
+    return look_up(name, 0) + expression(
+        "meta", number(uapi.NFTA_META_KEY, META_MARK), number(uapi.NFTA_META_SREG, _WORD_0)
+    )
 
 
 def put_mark(mark: int) -> bytes:
     """Give the packet a mark. It uses the last word only."""
-    return _put(15, struct.pack("=I", mark)) + expression("meta", number(2, META_MARK), number(3, _WORD_0 + 15))
+    return _put(15, struct.pack("=I", mark)) + expression(
+        "meta", number(uapi.NFTA_META_KEY, META_MARK), number(uapi.NFTA_META_SREG, _WORD_0 + 15)
+    )
 
 
 def put_hops(version: int, hops: bytes) -> bytes:
-    """Set the packet's TTL or hop limit. The checksum of IPv4 counts in pairs of bytes, so a pair is written there."""
-    where = number(5, _WORD_0) + number(2, NETWORK)
+    """Set the packet's TTL or hop limit. IPv4 writes two bytes, because its checksum works on 16-bit words."""
+    where = number(uapi.NFTA_PAYLOAD_SREG, _WORD_0) + number(uapi.NFTA_PAYLOAD_BASE, NETWORK)
     if version == 6:
-        return _put(0, hops) + expression("payload", where, number(3, 7), number(4, 1))
-    masks = nested(4, attribute(1, b"\0\xff")), nested(5, attribute(1, hops + b"\0"))
-    changed = expression("bitwise", number(1, _WORD_0), number(2, _WORD_0), number(3, 2), *masks)
-    written = expression("payload", where, number(3, 8), number(4, 2), number(6, 1), number(7, 10))
-    return load_payload(0, NETWORK, 8, 2) + changed + written
+        return _put(0, hops) + expression(
+            "payload", where, number(uapi.NFTA_PAYLOAD_OFFSET, _IPV6_HOP_LIMIT), number(uapi.NFTA_PAYLOAD_LEN, 1)
+        )
+    masks = (
+        nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, b"\0\xff")),
+        nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, hops + b"\0")),
+    )
+    changed = expression(
+        "bitwise",
+        number(uapi.NFTA_BITWISE_SREG, _WORD_0),
+        number(uapi.NFTA_BITWISE_DREG, _WORD_0),
+        number(uapi.NFTA_BITWISE_LEN, 2),
+        *masks,
+    )
+    written = expression(
+        "payload",
+        where,
+        number(uapi.NFTA_PAYLOAD_OFFSET, _IPV4_TTL),
+        number(uapi.NFTA_PAYLOAD_LEN, 2),
+        number(uapi.NFTA_PAYLOAD_CSUM_TYPE, uapi.NFT_PAYLOAD_CSUM_INET),
+        number(uapi.NFTA_PAYLOAD_CSUM_OFFSET, _IPV4_CHECKSUM),
+    )
+    return load_payload(0, NETWORK, _IPV4_TTL, 2) + changed + written
 
 
 def _put(word: int, value: bytes) -> bytes:
-    return expression("immediate", number(1, _WORD_0 + word), nested(2, attribute(1, value)))
+    return expression(
+        "immediate",
+        number(uapi.NFTA_IMMEDIATE_DREG, _WORD_0 + word),
+        nested(uapi.NFTA_IMMEDIATE_DATA, attribute(uapi.NFTA_DATA_VALUE, value)),
+    )
 
 
 def words(*fields: bytes) -> bytes:
@@ -232,37 +331,52 @@ def type_of(kinds: Iterable[int]) -> int:
 
 def value_element(key: bytes, value: bytes) -> bytes:
     """Encode an element of a map that leads to a value."""
-    return nested(1, nested(1, attribute(1, key)), nested(2, attribute(1, value)))
+    return nested(
+        uapi.NFTA_LIST_ELEM,
+        nested(uapi.NFTA_SET_ELEM_KEY, attribute(uapi.NFTA_DATA_VALUE, key)),
+        nested(uapi.NFTA_SET_ELEM_DATA, attribute(uapi.NFTA_DATA_VALUE, value)),
+    )
 
 
 def range_element(first: bytes, last: bytes) -> bytes:
     """Encode an element of a set of ranges whose keys have several fields."""
-    return nested(1, nested(1, attribute(1, first)), nested(10, attribute(1, last)))
+    return nested(
+        uapi.NFTA_LIST_ELEM,
+        nested(uapi.NFTA_SET_ELEM_KEY, attribute(uapi.NFTA_DATA_VALUE, first)),
+        nested(uapi.NFTA_SET_ELEM_KEY_END, attribute(uapi.NFTA_DATA_VALUE, last)),
+    )
 
 
 def fields_of(sizes: Iterable[int]) -> bytes:
-    """Describe the fields of such keys, by their lengths in bytes, when the set is made."""
-    return nested(9, nested(2, *(nested(1, number(1, size)) for size in sizes)))
+    """Return the attribute that declares the field lengths, in bytes, of a new set with such keys."""
+    return nested(
+        uapi.NFTA_SET_DESC,
+        nested(
+            uapi.NFTA_SET_DESC_CONCAT,
+            *(nested(uapi.NFTA_LIST_ELEM, number(uapi.NFTA_SET_FIELD_LEN, size)) for size in sizes),
+        ),
+    )
 
 
 def counts() -> bytes:
-    """Give each new element of a set a counter of the packets that meet it."""
-    return nested(17, text(1, "counter"), nested(2))
+    """Return the attribute that gives each element of a set a counter of matching packets."""
+    return nested(uapi.NFTA_SET_EXPR, text(uapi.NFTA_EXPR_NAME, "counter"), nested(uapi.NFTA_EXPR_DATA))
 
 
 def counts_of(elements: bytes) -> Iterator[tuple[bytes, int, int]]:
-    """Yield the key of each element that the kernel lists of such a set, the packets that it met, and their bytes.
+    """Yield the key, the packet count and the byte count of each listed element of a set with counters.
 
-    There may be tens of thousands, all laid out as the first one is.
+    There may be tens of thousands of elements, so the offsets are computed once, from the first.
     """
     if len(elements) < 4:
         return
     size = _LENGTH.unpack_from(elements)[0] + 3 & ~3
     first = elements[:size]
     found = attributes_of(first, 4)
-    key_size = len(attributes_of(found[1], 0)[1])
-    counter = attributes_of(found[7], 0)[2]
-    key_at, counter_at = first.index(found[1]) + 4, first.index(counter, first.index(found[7]))
+    key_size = len(attributes_of(found[uapi.NFTA_SET_ELEM_KEY], 0)[uapi.NFTA_DATA_VALUE])
+    counter = attributes_of(found[uapi.NFTA_SET_ELEM_EXPR], 0)[uapi.NFTA_EXPR_DATA]
+    key_at = first.index(found[uapi.NFTA_SET_ELEM_KEY]) + 4
+    counter_at = first.index(counter, first.index(found[uapi.NFTA_SET_ELEM_EXPR]))
     for start in range(0, len(elements) - size + 1, size):
         total, packets = _COUNTER.unpack_from(elements, start + counter_at)
         key = start + key_at

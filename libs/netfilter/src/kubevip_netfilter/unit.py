@@ -1,4 +1,4 @@
-"""Says which files kubevip's systemd unit keeps from the daemon and its commands, and which line of the unit helps.
+"""Finds the files that kubevip's systemd unit keeps from the daemon and its commands, and the setting that helps.
 
 `kubevip check` runs outside the unit, usually as root with all capabilities. So it cannot try a file: it has to work
 the answer out from the unit's settings (systemd.exec(5)) and the file's mode. Access control lists are not read.
@@ -15,21 +15,35 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-#: The folders of units, the one that wins first (systemd.unit(5)).
-FOLDERS = tuple(Path(it, "systemd/system") for it in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"))
+#: The directories of units, the one that wins first (systemd.unit(5)).
+DIRECTORIES = tuple(Path(it, "systemd/system") for it in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"))
 #: The settings of `kubevip sample unit` that matter here. A test compares them with it.
 SAMPLE = (
     "CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE",
     "ProtectSystem=strict",
     "ProtectHome=yes",
+    "StateDirectory=kubevip",
+    "LogsDirectory=kubevip",
 )
 
 _TRUE = ("yes", "true", "on", "1")
-_HOMES, _TEMPORARY = ("/root", "/home", "/run/user"), ("/tmp", "/var/tmp")
+_HOMES = ("/root", "/home", "/run/user")
+_TEMPORARY = ("/tmp", "/var/tmp")
 _KERNEL = ("/dev", "/proc", "/sys")
+_OWN_OUTPUT = (Path("/dev/stdout"), Path("/dev/stderr"))
 _PROTECTED = {"yes": ("/usr", "/boot"), "full": ("/usr", "/boot", "/etc"), "strict": ("/",)}  # by ProtectSystem
-_LISTS = ("CapabilityBoundingSet", "AmbientCapabilities", "ReadWritePaths")  # their lines add up
-_READ, _WRITE, _SEARCH = 4, 2, 1
+#: systemd makes the directories of these settings below the given parent, and lets the unit write them.
+_MANAGED = {
+    "StateDirectory": "/var/lib",
+    "LogsDirectory": "/var/log",
+    "CacheDirectory": "/var/cache",
+    "RuntimeDirectory": "/run",
+}
+#: The lines of these settings add up.
+_LISTS = ("CapabilityBoundingSet", "AmbientCapabilities", "ReadWritePaths", "BindPaths", "BindReadOnlyPaths", *_MANAGED)
+_READ = 4
+_WRITE = 2
+_SEARCH = 1
 
 
 class Obstacle(NamedTuple):
@@ -43,7 +57,7 @@ class Unit:
     """The settings of a unit.
 
     :param lines: those of its file, and then those of its drop-ins.
-    :param state_dir: the folder that it may write in any case.
+    :param state_dir: the directory that it may write in any case.
     """
 
     def __init__(self, lines: Iterable[str], state_dir: Path | None = None) -> None:
@@ -58,22 +72,24 @@ class Unit:
         """Return why a file cannot be read under the unit. The daemon has its capabilities; its commands have none."""
         if hidden := self._hides(path):
             return hidden
-        has_right = with_capabilities and (self._has("CAP_DAC_READ_SEARCH") or self._has("CAP_DAC_OVERRIDE"))
-        if has_right or not (closed := self._find_closed(path, _READ)):
+        is_privileged = with_capabilities and (self._has("CAP_DAC_READ_SEARCH") or self._has("CAP_DAC_OVERRIDE"))
+        if is_privileged or not (closed := self._find_forbidden(path, _READ)):
             return None
         keys = ("CapabilityBoundingSet",) if self.user == "root" else ("CapabilityBoundingSet", "AmbientCapabilities")
         lines = tuple(f"{key}=CAP_DAC_READ_SEARCH" for key in keys) if with_capabilities else ()
         return Obstacle(f"only the owner of {closed} may read {path}", lines)
 
     def refuses_writing(self, path: Path) -> Obstacle | None:
-        """Return why a command, which has no capabilities, cannot write a file under the unit."""
+        """Return why the daemon or one of its commands cannot write a file under the unit."""
+        if path in _OWN_OUTPUT or _is_in(path, self._list_managed_directories()):
+            return None
         if _is_in(path, _TEMPORARY):
             return None  # it may have a /tmp of its own, and that is fine for scratch files
         if hidden := self._hides(path):
             return hidden
-        if closed := self._find_closed(path, _WRITE):
+        if closed := self._find_forbidden(path, _WRITE):
             return Obstacle(f"only the owner of {closed} may write {path}")
-        granted = [it.lstrip("-+") for it in self._settings.get("ReadWritePaths", "").split()]
+        granted = self._list_paths("ReadWritePaths", "BindPaths")
         level = self._settings.get("ProtectSystem", "")
         protected = [*_PROTECTED.get("yes" if level in _TRUE else level, ())]
         if self._settings.get("ProtectHome") == "read-only":
@@ -83,46 +99,64 @@ class Unit:
         return None
 
     def _hides(self, path: Path) -> Obstacle | None:
-        if self._settings.get("ProtectHome") in (*_TRUE, "tmpfs") and _is_in(path, _HOMES):
+        protect_home = self._settings.get("ProtectHome")
+        # Only a tmpfs over the home directories can take mount points; `yes` makes them inaccessible.
+        if protect_home == "tmpfs" and _is_in(path, self._list_paths("BindPaths", "BindReadOnlyPaths")):
+            return None
+        if protect_home in (*_TRUE, "tmpfs") and _is_in(path, _HOMES):
             return Obstacle(f"{path} is hidden", ("ProtectHome=read-only",))
         if self._settings.get("PrivateTmp") in _TRUE and _is_in(path, _TEMPORARY) and os.path.exists(path):
             return Obstacle(f"{path} is hidden", ("PrivateTmp=no",))
         return None
+
+    def _list_paths(self, *keys: str) -> list[str]:
+        """Return the paths that some settings list; of SOURCE:DESTINATION, the source."""
+        words = [word for key in keys for word in self._settings.get(key, "").split()]
+        return [word.strip('"').lstrip("-+").partition(":")[0] for word in words]
+
+    def _list_managed_directories(self) -> list[str]:
+        return [f"{parent}/{name}" for key, parent in _MANAGED.items() for name in self._list_paths(key)]
 
     def _has(self, capability: str) -> bool:
         bounding = self._settings.get("CapabilityBoundingSet", capability).split()
         is_granted = self.user == "root" or capability in self._settings.get("AmbientCapabilities", "").split()
         return capability in bounding and is_granted
 
-    def _find_closed(self, path: Path, wanted: int) -> Path | None:
-        """Return the first folder on the way, or the file, whose mode refuses the unit's user. Root is no exception."""
+    def _find_forbidden(self, path: Path, wanted: int) -> Path | None:
+        """Return the first part of `path` whose mode refuses the unit's user. Root is no exception."""
         real = Path(os.path.realpath(path))
-        last = real if wanted == _READ or os.path.exists(real) else real.parent  # a new file is written to its folder
+        is_new = wanted == _WRITE and not os.path.exists(real)
+        last = real.parent if is_new else real  # to create a file is to write its directory
         with suppress(OSError, KeyError):  # the rest is not there yet, or the user is not
             user = pwd.getpwuid(int(self.user)) if self.user.isdigit() else pwd.getpwnam(self.user)
             groups = os.getgrouplist(user.pw_name, user.pw_gid)
             for step in (*reversed(last.parents), last):
                 status = step.stat()
-                shift = 6 if status.st_uid == user.pw_uid else 3 if status.st_gid in groups else 0
+                if status.st_uid == user.pw_uid:
+                    shift = 6
+                elif status.st_gid in groups:
+                    shift = 3
+                else:
+                    shift = 0
                 if not status.st_mode >> shift & (wanted if step == last else _SEARCH):
                     return step
         return None
 
 
-def find_unit(instance: str, state_dir: Path | None, folders: Sequence[Path] = FOLDERS) -> Unit | None:
+def find_unit(instance: str, state_dir: Path | None, directories: Sequence[Path] = DIRECTORIES) -> Unit | None:
     """Return the unit that the daemon runs under, or is going to: the installed one, or else the sample.
 
     None: there is none, and the daemon runs all the same, as in a container.
     """
-    files = [it / "kubevip.service" for it in folders if instance == "default"]
+    files = [it / "kubevip.service" for it in directories if instance == "default"]
     if (file := next((it for it in files if os.path.isfile(it)), None)) is None:
         is_running = state_dir is not None and os.path.exists(state_dir / "control.sock")
         return None if is_running else Unit(SAMPLE, state_dir)
-    drop_ins = {it.name: it for folder in reversed(folders) for it in folder.glob("kubevip.service.d/*.conf")}
+    drop_ins = {it.name: it for directory in reversed(directories) for it in directory.glob("kubevip.service.d/*.conf")}
     texts = (it.read_text(errors="replace") for it in (file, *(drop_ins[name] for name in sorted(drop_ins))))
     return Unit((line for text in texts for line in text.splitlines()), state_dir)
 
 
-def _is_in(path: Path, folders: Iterable[str]) -> bool:
+def _is_in(path: Path, directories: Iterable[str]) -> bool:
     real = Path(os.path.realpath(path))
-    return any(real.is_relative_to(it) or path.is_relative_to(it) for it in folders)
+    return any(real.is_relative_to(it) or path.is_relative_to(it) for it in directories)

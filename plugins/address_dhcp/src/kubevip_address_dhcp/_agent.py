@@ -1,6 +1,6 @@
 """The agent "dhcp": keeps a lease for each Service that asks for 0.0.0.0, and writes it into the Service's status.
 
-The source `k8s` serves the address that it finds there, and the next node that runs the agent goes on with that lease.
+The source `k8s` serves the address from that status. The next node that runs the agent continues the same lease.
 """
 
 from __future__ import annotations
@@ -32,8 +32,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.dhcp")
 
-REQUEST_SECONDS, RETRY_SECONDS = 10.0, 2.0
-_MOST_PROBLEMS = 20
+REQUEST_SECONDS = 10.0
+RETRY_SECONDS = 2.0
+_MAX_PROBLEMS = 20
 
 
 @define(eq=False)
@@ -46,10 +47,12 @@ class _Running:
 
 
 class DhcpAgent:
-    """Runs a client for each Service. It gives a lease back only when it sees that the Service no longer asks."""
+    """Runs a DHCP client for each Service. It releases a lease only when the Service no longer asks for one."""
 
     def __init__(self, api: Api, config: DhcpAgentConfig, host: Host) -> None:
-        self._api, self._config, self._host = api, config, host
+        self._api = api
+        self._config = config
+        self._host = host
         self._reflectors: list[Reflector[KeptService]] = []
         self._services: dict[Key, KeptService] = {}
         self._running: dict[Key, _Running] = {}
@@ -62,7 +65,7 @@ class DhcpAgent:
     def status(self) -> Mapping[str, object]:
         """Return the number of leases, and the problems, for `kubevip status`."""
         clients = [it.client for it in self._running.values()]
-        failing = [it for it in clients if it.problem][:_MOST_PROBLEMS]
+        failing = [it for it in clients if it.problem][:_MAX_PROBLEMS]
         return {
             "leases": sum(it.lease is not None for it in clients),
             "waiting": len(self._waiting),
@@ -84,7 +87,11 @@ class DhcpAgent:
                     tg.start_soon(reflector.run, partial(self._on_services, network, tg))
                 await self._write_conditions()
         finally:
-            self._reflectors, self._services, self._running, self._waiting, self._dirty = [], {}, {}, {}, {}
+            self._reflectors = []
+            self._services = {}
+            self._running = {}
+            self._waiting = {}
+            self._dirty = {}
 
     def _on_services(self, network: Network, tg: TaskGroup, changes: Sequence[Change[KeptService]]) -> None:
         for change in changes:
@@ -98,7 +105,8 @@ class DhcpAgent:
             self._waiting.pop(key, None)
             self._apply(network, tg, key, request)
         while self._waiting and len(self._running) < self._config.most_leases:
-            del self._waiting[key := next(iter(self._waiting))]
+            key = next(iter(self._waiting))
+            del self._waiting[key]
             self._apply(network, tg, key, self._services[key].request)
 
     def _apply(self, network: Network, tg: TaskGroup, key: Key, request: LeaseRequest | None) -> None:
@@ -147,7 +155,8 @@ class DhcpAgent:
         while True:
             with move_on_after(RETRY_SECONDS if self._dirty else None):
                 await self._wakeup.wait()
-            self._wakeup, failure = Event(), ""
+            self._wakeup = Event()
+            failure = ""
             for key in list(self._dirty):
                 del self._dirty[key]
                 try:
@@ -184,7 +193,7 @@ class DhcpAgent:
                 return
             except Forbidden:  # kube-vip's role grants only update
                 pass
-        self._may_patch = True  # until an update has worked: the rights may still be on their way
+        self._may_patch = True  # until an update has worked, because the permission to patch may still arrive
         service = await self._api.request("GET", SERVICES.path(*key), timeout_seconds=REQUEST_SECONDS)
         if text(service, "metadata", "uid") == kept.uid:
             others = [it for it in objects(service, "status", "conditions") if it.get("type") != LEASED]

@@ -1,4 +1,4 @@
-"""The settings of the agent "dhcp". They need the Kubernetes client, which the source does without."""
+"""The settings of the agent "dhcp". They are separate because only the agent needs the Kubernetes client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _HAS_CLIENT = find_spec("kubevip_k8s") is not None
 
 if TYPE_CHECKING or _HAS_CLIENT:
     from kubevip_k8s.options import ApiOptions
-else:  # the agent is offered all the same, to say what it lacks
+else:  # the agent is still offered, so that it can report the missing package
     ApiOptions = object
 
 
@@ -23,7 +23,7 @@ class DhcpAgentConfig(ApiOptions):
     """The agent "dhcp": addresses from a DHCP server for Services that ask for 0.0.0.0."""
 
     interface: str = field(default="auto", validator=check_interface)
-    """The device on which the server is asked; auto: that of the default route."""
+    """The interface on which the server is asked; auto: that of the default route."""
     namespaces: tuple[str, ...] = ()
     """The namespaces to read; default: all."""
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
@@ -31,8 +31,8 @@ class DhcpAgentConfig(ApiOptions):
     only_class: bool = False
     """Whether Services without a class are left alone."""
     trust_annotations: bool = False
-    """Whether a Service may choose its MAC address, its address and its device, as with kube-vip. Its author can then
-    take the lease of any machine."""
+    """Whether a Service may choose its MAC address, its address and its interface, as with kube-vip. Its author can
+    then take the lease of any machine."""
     most_leases: int = 100
     """Further Services wait, so that Services cannot use up the server's addresses."""
 

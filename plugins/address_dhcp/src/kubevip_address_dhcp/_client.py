@@ -1,8 +1,9 @@
 """Gets the lease of one virtual IP, and keeps it.
 
-Every renewal is the broadcast REQUEST of a client that has restarted (RFC 2131 3.2). Unlike the usual one it is
-answered on a node that does not hold the address. A lease lasts until its end or a refusal, also while the server is
-silent. Only its own server can refuse it: any other with another range answers such a request with a NAK (4.3.2).
+Every renewal is sent as the broadcast REQUEST of a rebooted client (RFC 2131 3.2). Unlike an ordinary renewal, its
+reply also reaches a node that does not hold the address. A lease lasts until it expires or is refused, even if the
+server does not answer. Only a NAK from the lease's own server counts, because any server with another address range
+answers such a request with a NAK (4.3.2).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from kubevip_address_dhcp._lease import Identity
-    from kubevip_address_dhcp._messages import Answer
+    from kubevip_address_dhcp._messages import Reply
     from kubevip_address_dhcp._network import Network
 
 log = logging.getLogger("kubevip.dhcp")
@@ -34,7 +35,8 @@ log = logging.getLogger("kubevip.dhcp")
 #: A server pings an address for up to 3 s before it offers it.
 ANSWER_SECONDS = 4.0
 #: The pauses between attempts; with the wait for an answer they reach the 64 s of RFC 2131 4.1.
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+FIRST_PAUSE_SECONDS = 1.0
+LONGEST_PAUSE_SECONDS = 60.0
 
 
 def wall_clock() -> float:
@@ -46,14 +48,16 @@ class Client:
     """The client of one virtual IP. `lease` is the current one; `problem` says why the last attempt failed.
 
     :param name: names the virtual IP in the log and in problems.
-    :param known: a stored lease, which counts at once if it is this identity's and has not ended.
+    :param known: a stored lease. It is used at once if it belongs to this identity and has not expired.
     :param requested: the address to ask for when there is no lease.
     """
 
     def __init__(
         self, name: str, identity: Identity, *, known: Lease | None = None, requested: IPv4Address | None = None
     ) -> None:
-        self.name, self.identity, self.problem = name, identity, ""
+        self.name = name
+        self.identity = identity
+        self.problem = ""
         if known is not None and known.hardware_address != identity.hardware_address:
             known = None
         self.lease = known if known is not None and known.ends_at > wall_clock() else None
@@ -87,7 +91,8 @@ class Client:
 
     async def run(self, network: Network, rng: Random, on_change: Callable[[], None]) -> None:
         """Keep a lease until cancelled, and never release it; call `on_change` when `lease` or `problem` may differ."""
-        backoff, due_at = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), current_time()
+        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        due_at = current_time()
         while True:
             with move_on_at(self._ends_at if self.lease is not None else None) as lease_time:
                 await sleep_until(due_at)
@@ -97,7 +102,8 @@ class Client:
                 due_at = renewal_at or current_time() + backoff.next(rng.random())
             if lease_time.cancelled_caught:
                 self._note_problem(f"the lease of {self._requested} has ended without a renewal")
-                self.lease, due_at = None, current_time()
+                self.lease = None
+                due_at = current_time()
             on_change()
 
     async def _attempt(self, network: Network, xid: int) -> float | None:
@@ -120,15 +126,18 @@ class Client:
             return None
         if answer.kind is Kind.NAK:
             self._note_problem(f"the DHCP server {answer.server} refuses {request.address}")
-            self.lease = self._requested = None
+            self.lease = None
+            self._requested = None
             return None
         self._accept(answer, asked_at)
         return asked_at + answer.renewal_seconds
 
-    def _accept(self, answer: Answer, asked_at: float) -> None:
+    def _accept(self, answer: Reply, asked_at: float) -> None:
         if self.lease is None or self.problem:
             log.info("%s: leased %s from %s for %d s", self.name, answer.address, answer.server, answer.lease_seconds)
-        self._requested, self._ends_at, self.problem = answer.address, asked_at + answer.lease_seconds, ""
+        self._requested = answer.address
+        self._ends_at = asked_at + answer.lease_seconds
+        self.problem = ""
         self.lease = Lease(
             address=answer.address,
             ends_at=wall_clock() + self._ends_at - current_time(),

@@ -10,7 +10,7 @@ from kubevip_address_dhcp._lease import read_hardware_address, read_host_name
 
 
 def check_interface(_: object, __: object, name: str) -> None:
-    """Refuse a text that names no device."""
+    """Validate the name of an interface."""
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}", name):
         raise ValueError(f'expected the name of a network device, or auto, got "{name[:40]}"')
 
@@ -40,7 +40,7 @@ class LeasedIPConfig:
     group: str | None = None
     """The group of the virtual IP; default: a group with the same name."""
     interface: str = field(default="auto", validator=check_interface)
-    """The device on which the server is asked, and the address is held; auto: that of the default route."""
+    """The interface on which the server is asked, and the address is held; auto: that of the default route."""
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
     hardware_address: str | None = field(default=None, validator=_check_hardware_address)

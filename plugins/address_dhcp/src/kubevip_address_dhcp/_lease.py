@@ -13,11 +13,11 @@ from attrs import frozen
 
 @frozen(kw_only=True)
 class Identity:
-    """The names by which the server knows a virtual IP. All nodes use the same, so each gets the same address.
+    """How the DHCP server identifies a virtual IP. All nodes use the same identity, so all get the same address.
 
-    The hardware address stands in the messages only: no device has it. `interface` is a device, or "auto".
-    `client_id` is the client identifier of a new lease (RFC 2132 9.14); "" stands for the hardware address. A server
-    finds a lease by it before all else (RFC 2131 4.2), so a lease keeps the one that it was taken under.
+    The hardware address appears only in the messages, and no interface has it. `interface` is a name, or "auto".
+    `client_id` is the client identifier for a new lease (RFC 2132 9.14); "" means the hardware address. A server looks
+    up a lease by this identifier first (RFC 2131 4.2), so a lease keeps the identifier that it was obtained with.
     """
 
     hardware_address: str

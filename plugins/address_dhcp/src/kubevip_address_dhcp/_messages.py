@@ -1,7 +1,7 @@
 """Builds the frames of a DHCP client, and reads the answers of servers (RFC 2131).
 
-Pure. pyroute2 takes 16 MB, and most clusters have no Service that asks for a lease. So it is imported where it is used;
-`Network` has loaded it by then.
+Pure. pyroute2 takes 16 MB, and most clusters have no Service that asks for a lease. So the functions import it
+themselves. `Network` has already loaded it in a thread by then.
 """
 
 from __future__ import annotations
@@ -19,12 +19,17 @@ from kubevip import why_unusable
 if TYPE_CHECKING:
     from kubevip_address_dhcp._lease import Identity, Lease
 
-SERVER_PORT, CLIENT_PORT = 67, 68
+SERVER_PORT = 67
+CLIENT_PORT = 68
 ETHERTYPE_IP = 0x0800
 
-_NOBODY, _EVERYBODY = IPv4Address("0.0.0.0"), IPv4Address("255.255.255.255")
-_BOOT_REPLY, _BROADCAST_FLAG, _UDP = 2, 0x8000, 17
-_ETHERNET_BYTES, _UDP_BYTES = 14, 8
+_UNSPECIFIED = IPv4Address("0.0.0.0")
+_BROADCAST = IPv4Address("255.255.255.255")
+_BOOT_REPLY = 2
+_BROADCAST_FLAG = 0x8000
+_UDP = 17
+_ETHERNET_BYTES = 14
+_UDP_BYTES = 8
 #: Relays may drop a shorter message (RFC 1542 2.1).
 _SHORTEST_BYTES = 300
 #: The subnet mask, and the times of lease and renewal (RFC 2132).
@@ -56,11 +61,11 @@ class Request:
     address: IPv4Address | None = None
     server: IPv4Address | None = None
     leased_by: IPv4Address | None = None
-    """In a renewal: the only server whose refusal counts."""
+    """In a renewal: the only server whose NAK is accepted."""
 
 
 @frozen(kw_only=True)
-class Answer:
+class Reply:
     """An OFFER, an ACK or a NAK for the client `hardware_address`; `via` is the MAC address that sent it."""
 
     kind: Kind
@@ -86,13 +91,13 @@ class Answer:
 def build_request(request: Request, xid: int, sender: bytes) -> bytes:
     """Return the broadcast frame of a request. It asks for a broadcast answer, which every node can receive.
 
-    :param sender: the MAC address of the device.
+    :param sender: the MAC address of the interface.
     """
     identity = request.identity
     given = {"requested_ip": request.address, "server_id": request.server, "host_name": identity.host_name}
     options = {"parameter_list": _PARAMETERS, **{name: str(value) for name, value in given.items() if value}}
     message = _encode(request.kind, identity, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
-    return b"\xff" * 6 + sender + _wrap(message, _NOBODY, _EVERYBODY)
+    return b"\xff" * 6 + sender + _wrap(message, _UNSPECIFIED, _BROADCAST)
 
 
 def build_release(lease: Lease, xid: int, sender: bytes) -> bytes:
@@ -105,8 +110,9 @@ def build_release(lease: Lease, xid: int, sender: bytes) -> bytes:
 def _encode(kind: Kind, client: Identity | Lease, head: dict[str, Any], options: dict[str, Any]) -> bytes:
     from pyroute2.dhcp.dhcp4msg import dhcp4msg
 
-    hardware_address, name = client.hardware_address, client.client_id.encode()
-    # kube-vip sends the bare name, so its first letter stands in the place of the type.
+    hardware_address = client.hardware_address
+    name = client.client_id.encode()
+    # kube-vip sends the name without a type byte, so the first letter is sent as the type.
     client_id = {"type": name[0], "key": name[1:]} if name else {"type": 1, "key": hardware_address}
     options = {"message_type": int(kind), "client_id": client_id, **options}
     message: Any = dhcp4msg({"op": 1, "chaddr": hardware_address, **head, "options": options})  # Any: it has no types
@@ -116,7 +122,8 @@ def _encode(kind: Kind, client: Identity | Lease, head: dict[str, Any], options:
 def _wrap(message: bytes, source: IPv4Address, target: IPv4Address) -> bytes:
     """Return the ether type, an IPv4 header, a UDP header without a checksum, and the message."""
     datagram = struct.pack("!4H", CLIENT_PORT, SERVER_PORT, _UDP_BYTES + len(message), 0) + message
-    start, end = struct.pack("!BBHIBB", 0x45, 0, 20 + len(datagram), 0, 64, _UDP), source.packed + target.packed
+    start = struct.pack("!BBHIBB", 0x45, 0, 20 + len(datagram), 0, 64, _UDP)
+    end = source.packed + target.packed
     checksum = -sum(struct.unpack("!9H", start + end)) % 0xFFFF  # RFC 1071
     return struct.pack("!H", ETHERTYPE_IP) + start + struct.pack("!H", checksum) + end + datagram
 
@@ -131,7 +138,7 @@ def _payload(frame: bytes) -> bytes:
     return frame[_ETHERNET_BYTES + header_bytes + _UDP_BYTES :]
 
 
-def read_answer(frame: bytes) -> Answer:
+def read_reply(frame: bytes) -> Reply:
     """Return the answer in a frame to the client's port.
 
     :raises ValueError: when it is malformed, or gives an address or a time that is unusable.
@@ -141,7 +148,9 @@ def read_answer(frame: bytes) -> Answer:
     try:
         message: Any = dhcp4msg(buf=_payload(frame)).decode()
         options = message["options"]
-        kind, address, server = Kind(options["message_type"]), IPv4Address(message["yiaddr"]), options["server_id"]
+        kind = Kind(options["message_type"])
+        address = IPv4Address(message["yiaddr"])
+        server = options["server_id"]
         seconds, renewal = (int(options.get(name, 0)) % 2**32 for name in ("lease_time", "renewal_time"))
     except (struct.error, LookupError, TypeError, OSError) as error:
         raise ValueError(f"malformed DHCP message: {error!r}") from None
@@ -151,7 +160,7 @@ def read_answer(frame: bytes) -> Answer:
         raise ValueError(f"{address} {why}")
     if kind is Kind.ACK and seconds < _SHORTEST_LEASE_SECONDS:
         raise ValueError(f"a lease of {seconds} s is too short")
-    return Answer(
+    return Reply(
         kind=kind,
         xid=message["xid"],
         hardware_address=message["chaddr"],

@@ -1,4 +1,4 @@
-"""Sends the requests of all clients, through one packet socket for each device, and hands out the answers."""
+"""Sends the requests of all clients, through one packet socket for each interface, and hands out the answers."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kubevip import Latest, in_background
 from kubevip_address_dhcp._messages import (
     CLIENT_PORT,
     ETHERTYPE_IP,
-    Answer,
+    Reply,
     build_release,
     build_request,
     peek_xid,
-    read_answer,
+    read_reply,
 )
 
 if TYPE_CHECKING:
@@ -35,8 +35,10 @@ log = logging.getLogger("kubevip.dhcp")
 
 _SO_ATTACH_FILTER = 26
 _LARGEST_FRAME_BYTES = 2048
-#: Frames leave, and are read, with such a pause: neither a server nor the heartbeat gets a burst.
-_SEND_SECONDS, _READ_SECONDS = 0.005, 0.001
+#: The pauses between sent frames and between read frames. They spare the server a burst, and leave time for the
+#: election's heartbeat.
+_SEND_SECONDS = 0.005
+_READ_SECONDS = 0.001
 
 
 class Network:
@@ -46,18 +48,19 @@ class Network:
     """
 
     def __init__(self, host: Host, tasks: TaskGroup) -> None:
-        self._host, self._tasks = host, tasks
+        self._host = host
+        self._tasks = tasks
         self._sockets: dict[str, socket.socket] = {}
-        self._waiting: dict[int, tuple[Request, Latest[Answer | None]]] = {}
-        self._turn = Lock()
+        self._waiting: dict[int, tuple[Request, Latest[Reply | None]]] = {}
+        self._send_lock = Lock()
 
-    async def ask(self, request: Request, xid: int, seconds: float) -> Answer:
+    async def ask(self, request: Request, xid: int, seconds: float) -> Reply:
         """Send a request once, and return its answer.
 
         :raises TimeoutError: when none comes within `seconds`.
-        :raises OSError: when the device is missing or down, or the capability NET_RAW is.
+        :raises OSError: when the interface is missing or down, or the capability NET_RAW is.
         """
-        answer: Latest[Answer | None] = Latest(None)
+        answer: Latest[Reply | None] = Latest(None)
         self._waiting[xid] = request, answer
         try:
             await self._send(request.identity.interface, lambda sender: build_request(request, xid, sender))
@@ -76,10 +79,10 @@ class Network:
         await self._send(interface, lambda sender: build_release(lease, self._host.rng.getrandbits(32), sender))
 
     async def _send(self, interface: str, build: Callable[[bytes], bytes]) -> None:
-        async with self._turn:
+        async with self._send_lock:
             await sleep(_SEND_SECONDS)
             if interface not in self._sockets:
-                # The import takes longer than a promise of raft.
+                # In a thread, because the import would block the event loop for longer than a raft promise lasts.
                 await in_background(partial(import_module, "pyroute2.dhcp.dhcp4socket"))
                 self._sockets[interface] = _open_socket(await self._find_device(interface))
                 self._tasks.start_soon(self._read, interface)
@@ -93,7 +96,7 @@ class Network:
         return device
 
     async def _read(self, interface: str) -> None:
-        """Read answers until the device goes down or away; the next request then opens another socket."""
+        """Read answers until the interface goes down or away; the next request then opens another socket."""
         with ExitStack() as stack:
             opened = stack.enter_context(self._sockets[interface])
             stack.callback(self._sockets.pop, interface)
@@ -114,7 +117,7 @@ class Network:
             return
         request, cell = waiting
         try:
-            answer = read_answer(frame)
+            answer = read_reply(frame)
         except ValueError as error:
             log.debug("ignored an answer: %s", error)
             return

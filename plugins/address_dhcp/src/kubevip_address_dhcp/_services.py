@@ -30,7 +30,7 @@ _PREFIX = "kube-vip.io/"
 
 @frozen(kw_only=True)
 class LeaseRequest:
-    """A Service that asks for a lease. `refusal` names an invalid annotation, for which it gets none.
+    """A Service that asks for a lease. If an annotation is invalid, `refusal` describes it, and no lease is taken.
 
     `lease` is the one in its status, and `requested` the address to ask for without one.
     """
@@ -53,7 +53,8 @@ class KeptService:
 
 def read_service(service: JsonObject, config: DhcpAgentConfig) -> KeptService:
     """Return the needed part of a Service of any type."""
-    uid, message = text(service, "metadata", "uid"), text(condition_of(service, LEASED), "message")
+    uid = text(service, "metadata", "uid")
+    message = text(condition_of(service, LEASED), "message")
     request = _read_request(service, config, uid, message) if _wants_lease(service, config) else None
     return KeptService(uid=uid, request=request, message=message)
 
@@ -68,11 +69,16 @@ def _wants_lease(service: JsonObject, config: DhcpAgentConfig) -> bool:
 
 def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> LeaseRequest:
     trusted: JsonObject = service if config.trust_annotations else {}
-    hardware_address, host_name, refusal, requested = make_hardware_address(uid), "", "", None
-    name, client_id = "hwaddr", ""
+    hardware_address = make_hardware_address(uid)
+    host_name = ""
+    refusal = ""
+    requested = None
+    name = "hwaddr"
+    client_id = ""
     try:  # kube-vip lists a value for each address
         hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
-        if given := _annotation(service, name := "loadbalancerHostname"):
+        name = "loadbalancerHostname"
+        if given := _annotation(service, name):
             host_name = read_host_name(given)
             if _annotation(trusted, "hwaddr"):  # kube-vip wrote it when it took a lease, under this name
                 client_id = read_client_id(given)

@@ -1,4 +1,4 @@
-"""The source "dhcp". Every node keeps the same leases, so a takeover needs neither the server nor the old holder."""
+"""The source "dhcp". Every node keeps the same leases, so a failover needs neither the server nor the old holder."""
 
 from __future__ import annotations
 
@@ -36,8 +36,9 @@ class DhcpSource:
     """Publishes a virtual IP for each entry that has a lease, and stores the leases for the next start."""
 
     def __init__(self, config: DhcpSourceConfig, host: Host) -> None:
-        self._config, self._host = config, host
-        self._folder = host.state_dir / "dhcp"
+        self._config = config
+        self._host = host
+        self._directory = host.state_dir / "dhcp"
         self._changed = Event()
         self._clients: list[Client] = []
 
@@ -51,7 +52,9 @@ class DhcpSource:
     async def run(self, feed: Feed) -> None:
         """Publish the stored leases at once, and then each change, until cancelled."""
         identities = {entry.name: identity_of(entry) for entry in self._config.addresses}
-        stored = await in_background(partial(_load, self._folder, [it.hardware_address for it in identities.values()]))
+        stored = await in_background(
+            partial(_load, self._directory, [it.hardware_address for it in identities.values()])
+        )
         self._clients = [Client(name, it, known=stored[it.hardware_address]) for name, it in identities.items()]
         published: Desired | None = None
         async with create_task_group() as tg:
@@ -62,9 +65,12 @@ class DhcpSource:
                 self._changed = Event()
                 addresses = {it.name: it.lease.address for it in self._clients if it.lease is not None}
                 if (desired := make_desired(self._config, addresses)) != published:
-                    feed.publish(published := desired)
+                    published = desired
+                    feed.publish(desired)
                 leases = {it.identity.hardware_address: it.lease for it in self._clients}
-                await in_background(partial(_store, self._folder, {k: v for k, v in leases.items() if v != stored[k]}))
+                await in_background(
+                    partial(_store, self._directory, {k: v for k, v in leases.items() if v != stored[k]})
+                )
                 stored = leases
                 await self._changed.wait()
                 await sleep(GATHER_SECONDS)
@@ -83,21 +89,21 @@ class DhcpSource:
         self._changed.set()
 
 
-def _load(folder: Path, hardware_addresses: Iterable[str]) -> dict[str, Lease | None]:
+def _load(directory: Path, hardware_addresses: Iterable[str]) -> dict[str, Lease | None]:
     """Return the stored lease of each client; a file that is missing or damaged stands for none."""
     leases: dict[str, Lease | None] = {}
     for name in hardware_addresses:
         try:
-            leases[name] = read_lease((folder / name).read_text(errors="replace"))
+            leases[name] = read_lease((directory / name).read_text(errors="replace"))
         except OSError:
             leases[name] = None
     return leases
 
 
-def _store(folder: Path, leases: Mapping[str, Lease | None]) -> None:
+def _store(directory: Path, leases: Mapping[str, Lease | None]) -> None:
     try:
         for name, lease in leases.items():
-            folder.mkdir(exist_ok=True)
-            save_file(folder / name, write_lease(lease).encode() if lease is not None else b"", sync=False)
+            directory.mkdir(exist_ok=True)
+            save_file(directory / name, write_lease(lease).encode() if lease is not None else b"", sync=False)
     except OSError as error:
-        log.warning("cannot store leases in %s, so a restart needs the DHCP server: %s", folder, error.strerror)
+        log.warning("cannot store leases in %s, so a restart needs the DHCP server: %s", directory, error.strerror)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
 
-#: Entries without a lease stand at addresses from here on, which no network uses (RFC 2544). They are never raised.
+#: Entries without a lease get placeholder addresses from this reserved range (RFC 2544). They are never assigned.
 _PLACEHOLDER = IPv4Address("198.19.0.1")
 
 

@@ -6,7 +6,9 @@ from pathlib import Path
 
 from kubevip.errors import NotPermittedError
 
-CAP_NET_ADMIN, CAP_NET_RAW = 12, 13  # linux/capability.h
+# linux/capability.h
+CAP_NET_ADMIN = 12
+CAP_NET_RAW = 13
 _NAMES = {CAP_NET_ADMIN: "CAP_NET_ADMIN", CAP_NET_RAW: "CAP_NET_RAW"}
 _STATUS = Path("/proc/thread-self/status")
 

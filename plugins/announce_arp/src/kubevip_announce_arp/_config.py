@@ -11,12 +11,13 @@ from attrs import field, frozen
 from kubevip import Duration, IPAddress
 
 #: Without a fence: how long an address lives when nothing renews it, and how often it is renewed.
-UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS = 2, 0.5
-#: Without a fence: how long another node waits before it takes over. A process that is only late takes its addresses
-#: off in this time. One that hangs keeps them for their lifetime, and the kernel may end that late.
-UNFENCED_TAKEOVER_SECONDS = 0.5
+UNFENCED_LIFETIME_SECONDS = 2
+UNFENCED_RENEW_SECONDS = 0.5
+#: Without a fence: how long another node waits before it takes over. A process that is only late removes its addresses
+#: within this time. A hung process keeps them until they expire, and the kernel may expire them late.
+UNFENCED_FAILOVER_SECONDS = 0.5
 
-#: In `alsoOn` this stands for every device that leads to a network outside the machine.
+#: In `alsoOn` this stands for every interface that leads to a network outside the machine.
 EVERY_DEVICE = "*"
 
 
@@ -37,7 +38,7 @@ class OnConflict(enum.Enum):
 
 @frozen(kw_only=True)
 class AddressConfig:
-    """The announcer "address": the address on the device, behind a fence."""
+    """The announcer "address": the address on the interface, behind a fence."""
 
     fence: FencePolicy = FencePolicy.AUTO
     """With `required` a node without nf_tables does not hold addresses; with `off` only the address lifetime protects
@@ -75,7 +76,7 @@ class ArpConfig:
     """The announcer "arp": gratuitous ARP and unsolicited neighbour advertisements."""
 
     count: int = 3
-    """How many announcements follow a takeover. Neighbours that run Linux ignore a second one within 1 s."""
+    """How many announcements follow a failover. Neighbours that run Linux ignore a second one within 1 s."""
     interval: Duration = field(default=Duration(1.1))
     """The time between these announcements."""
     refresh: Duration = field(default=Duration(60.0))
@@ -83,7 +84,8 @@ class ArpConfig:
     on_conflict: OnConflict = OnConflict.DEFEND
     """Whether to defend the address when another machine claims it."""
     rate: int = 20_000
-    """How many frames may leave per second and device, when many addresses are taken at once; a tenth in one burst."""
+    """How many frames may leave per second and interface, when many addresses are taken at once; a tenth in one
+    burst."""
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.
@@ -105,7 +107,7 @@ class ArpOptions:
     """The announcement of one virtual IP: `announce: [address, {arp: {...}}]`."""
 
     also_on: tuple[str, ...] = ()
-    """Further devices on which to announce the address and answer for it; `*`: all that lead to a network."""
+    """Further interfaces on which to announce the address and answer for it; `*`: all that lead to a network."""
 
 
 @frozen(kw_only=True)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from kubevip import Description, Severity
 from kubevip_announce_arp._arp.misplaced import misplaced
 from kubevip_announce_arp._config import (
+    UNFENCED_FAILOVER_SECONDS,
     UNFENCED_LIFETIME_SECONDS,
-    UNFENCED_TAKEOVER_SECONDS,
     AddressConfig,
     ArpConfig,
     FencePolicy,
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
-    """Say which addresses go on which device: "ens18 += 192.168.0.75/32 2001:db8::75/128 (lifetime 10 s, fenced)"."""
+    """Describe the addresses: "ens18 += 192.168.0.75/32 2001:db8::75/128 (lifetime 10 s, fenced)"."""
     by_device: dict[str, list[str]] = {}
     problems: list[Problem] = []
     for vip in outlook.vips:
@@ -44,10 +44,11 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
             message = f"{vip.interface} does not exist on this machine"
         message += f"; {outlook.node_name} will not stand for {vip.group}"
         problems.append(vip.places.problem(message, "interface", severity=Severity.WARNING))
-    lifetime, fence = int(config.lifetime), "fenced"
+    lifetime = int(config.lifetime)
+    fence = "fenced"
     if config.fence is FencePolicy.OFF:
         lifetime = UNFENCED_LIFETIME_SECONDS
-        fence = f"not fenced: no takeover within {UNFENCED_TAKEOVER_SECONDS * 1000:.0f} ms"
+        fence = f"not fenced: no takeover within {UNFENCED_FAILOVER_SECONDS * 1000:.0f} ms"
     parts = [f"{device} += {' '.join(addresses)}" for device, addresses in by_device.items()]
     lines = (f"{', '.join(parts)} (lifetime {lifetime} s, {fence})",) if parts else ()
     return Description(lines=lines, problems=tuple(problems))

@@ -1,4 +1,4 @@
-"""Examines the rights, links and kernel settings that addresses and announcements need, for `kubevip doctor`."""
+"""Checks the capabilities, links and kernel settings that the announcers need, for `kubevip doctor`."""
 
 from __future__ import annotations
 
@@ -28,38 +28,41 @@ if TYPE_CHECKING:
 #: How long a machine has to answer that it has an address; one on the same network needs a millisecond.
 ANSWER_SECONDS = 0.4
 
-#: So many addresses are asked for; of thousands the first are a sufficient sample.
-MOST_ASKED = 20
+#: The maximum number of addresses to probe for. If there are thousands, the first few are a sufficient sample.
+MAX_PROBED = 20
 _UNFENCED = "a process that hangs keeps its addresses for seconds, beside its successor's"
 _LOST = "clients reach one or the other, by chance"
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Check the devices of the addresses; also rights and fence, unless a running daemon reports these."""
+    """Check the interfaces of the addresses. Also check capabilities and fence, unless a daemon reports them."""
     findings = list(_links(outlook))
     if outlook.status is None:
-        lacking = list(_rights(CAP_NET_ADMIN))
+        lacking = list(_check_capability(CAP_NET_ADMIN))
         findings += lacking
         if config.fence is not FencePolicy.OFF and not lacking:
-            findings += [*_rights(CAP_NET_RAW, _UNFENCED)] or [await to_thread.run_sync(_fence)]  # packets renew it
+            # Packets renew it.
+            findings += [*_check_capability(CAP_NET_RAW, _UNFENCED)] or [await to_thread.run_sync(_fence)]
     return findings
 
 
 async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
-    """Check the kernel's settings that decide which device answers, and ask the network for the addresses."""
+    """Check the kernel's settings that decide which interface answers, and ask the network for the addresses."""
     findings = [*settings(outlook, SYSCTLS)]
     if outlook.status is None:
-        findings += _rights(CAP_NET_RAW)
+        findings += _check_capability(CAP_NET_RAW)
     links, _ = await to_thread.run_sync(read_devices)
     hardware = {link.name: link.hardware_address for link in links}
-    for vip in outlook.vips[:MOST_ASKED]:
+    for vip in outlook.vips[:MAX_PROBED]:
         device = outlook.devices.get(vip.name, "")
         if len(hardware.get(device, b"")) == 6:
             findings += await _duplicates(vip, device, hardware[device], outlook)
     return findings
 
 
-def _rights(needed: int, consequence: str = "a daemon with these rights ends with status 77") -> Iterator[Finding]:
+def _check_capability(
+    needed: int, consequence: str = "a daemon without this capability exits with status 77"
+) -> Iterator[Finding]:
     for name in find_missing(needed):
         lack = f"needs {name}, which this process lacks"
         if os.geteuid():  # a user's shell lacks the capabilities that a unit grants to that user
@@ -86,7 +89,7 @@ def _fence() -> Finding:
     if option:
         remedy = "load its module, or use a kernel that has it"
         return Finding(fact=f"the kernel lacks {option}", consequence=_UNFENCED, remedy=remedy)
-    return Finding(fact="the kernel has nf_tables, so a process that hangs is silenced")
+    return Finding(fact="the kernel has nf_tables, so the fence blocks the addresses of a process that hangs")
 
 
 def _links(outlook: Outlook) -> Iterator[Finding]:
@@ -106,9 +109,9 @@ def _links(outlook: Outlook) -> Iterator[Finding]:
 
 
 def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
-    """Yield the findings about `rp_filter`, `arp_ignore` and `arp_announce` for the devices of IPv4 addresses.
+    """Yield the findings about `rp_filter`, `arp_ignore` and `arp_announce` for the interfaces of IPv4 addresses.
 
-    :param sysctls: the folder of these settings.
+    :param sysctls: the directory of these settings.
     """
     default = outlook.machine.default_device4
     for name in dict.fromkeys(outlook.devices.get(vip.name, "") for vip in outlook.vips if vip.address.version == 4):
@@ -160,7 +163,7 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
             Finding(
                 fact=f"this node knows no holder of {vip.address}, and another machine answers for it: {who}",
                 consequence="clients reach that machine",
-                remedy="if it should elect with this node, mend the election; else give it another address",
+                remedy="if it should elect with this node, fix the election; else give it another address",
             )
         ]
     if holder == outlook.node_name:
@@ -173,7 +176,7 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
 async def _ask(address: IPAddress, device: str, hardware_address: bytes) -> Sequence[str]:
     """Return the hardware addresses of the machines that say that they have `address`.
 
-    :raises OSError: when this process has no right to raw sockets.
+    :raises OSError: when this process has no permission to use raw sockets.
     """
     frame = probe(address, hardware_address)
     found: dict[str, None] = {}

@@ -1,17 +1,17 @@
 """How many addresses the announcers handle at once, so that neither the election nor the fence waits for them."""
 
-#: Up to so many addresses, each has lines of its own in the log.
+#: Up to this many addresses, each address gets its own log lines.
 FEW = 4
 
-#: So many frames are sent, reports made or addresses taken off in one turn. Each takes some ten microseconds.
-PER_TURN = 64
+#: How many frames, reports or removals are handled before other work may run. Each takes about 10 microseconds.
+CHUNK_SIZE = 64
 
-#: So many addresses are put up, or taken into the fence, between two renewals of the fence: one thread does both. The
-#: kernel goes through all addresses of a device for each new one; beside three thousand a batch takes 10 ms.
+#: How many addresses are added, or fenced, between two renewals of the fence, because one thread does both. The kernel
+#: scans all addresses of an interface for each new one. With 3,000 existing addresses a batch takes 10 ms.
 BATCH = 128
 
-#: So many addresses have their lifetime renewed at a time, where a fence silences abandoned addresses.
+#: How many addresses have their lifetime renewed at a time, if a fence blocks abandoned addresses.
 RENEWED_AT_ONCE = 100
 
-#: A node on standby asks for so many addresses in a row; the holder announces an address for each probe.
+#: How many probes a standby node sends in a row. The holder answers each probe with an announcement.
 ASKED_AT_ONCE = 20

@@ -1,4 +1,4 @@
-"""The announcers "address" (on the device, behind a kernel fence), "arp" (gratuitous ARP, NDP) and "virtual-routes"."""
+"""The announcers "address" (assigns addresses, behind a fence), "arp" (gratuitous ARP, NDP) and "virtual-routes"."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def open_virtual_routes(config: VirtualRoutesConfig, host: Host) -> AbstractAsyn
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Check links, rights and the fence."""
+    """Check links, capabilities and the fence."""
     from kubevip_announce_arp._examination import examine_address
 
     return await examine_address(config, outlook)

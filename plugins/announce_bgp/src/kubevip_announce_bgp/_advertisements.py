@@ -13,7 +13,8 @@ from kubevip_announce_bgp._protocol.table import Route
 if TYPE_CHECKING:
     from kubevip import VirtualIP
 
-#: The cause of every tenure by anycast. The announcers know by it that a rank demotes, and outbids no former holder.
+#: The cause of every anycast tenure. It tells the announcers that a rank demotes the routes. In other tenures a rank
+#: makes the routes override those of the previous holder.
 ANYCAST_CAUSE = Cause(why="anycast")
 
 

@@ -1,7 +1,7 @@
-"""The election "anycast": this node leads every group for which it is fit, and asks no other node.
+"""The election "anycast": this node holds every group for which it is fit, without asking other nodes.
 
-A node leaves a group in three steps, so that no client is refused: its routes get the worst preference, then they are
-withdrawn, and only when the routers have followed does the tenure end.
+A node leaves a group in three steps, so that no client is refused. First its routes get the worst preference. Then they
+are withdrawn. The tenure ends only after the routers have had time to converge.
 """
 
 from __future__ import annotations
@@ -29,10 +29,12 @@ _DEMOTED_SHARE = 0.25
 #: The core gives a stop little more time than this; see `kubevip.abc.SupportsRelief`.
 _LONGEST_STOP_SECONDS = 1.0
 
-_RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS = 4, 0.25
+_RENEWALS_PER_LEASE = 4
+_LONGEST_PAUSE_SECONDS = 0.25
 
 #: See `kubevip.abc.SupportsFitness`.
-_SERVES_NONE, _SERVES_ALL = 1, 50
+_SERVES_NONE = 1
+_SERVES_ALL = 50
 
 #: Terms of this process: an instance that is opened again must not repeat those of its predecessor.
 _terms = count(1)
@@ -42,7 +44,8 @@ class _GroupState:
     """The state of one candidacy. `term` is 0 while it does not lead."""
 
     def __init__(self, candidacy: Candidacy) -> None:
-        self.candidacy, self.term = candidacy, 0
+        self.candidacy = candidacy
+        self.term = 0
         self.lease: Lease | None = None
         self.leaving_since = math.inf
         self.changed = Event()
@@ -57,15 +60,17 @@ class AnycastElection:
     follows_fitness = True
 
     def __init__(self, config: AnycastConfig) -> None:
-        self._config, self._lease_seconds = config, float(config.lease)
+        self._config = config
+        self._lease_seconds = float(config.lease)
         self._lease = Lease(current_time() + config.lease)
         self._groups: set[_GroupState] = set()
         self._leading = Latest(0)  # how many groups
         self._is_stopping = False
 
     def reconfigure(self, config: AnycastConfig) -> bool:
-        """Go on with changed settings."""
-        self._config, self._lease_seconds = config, config.lease
+        """Apply a changed configuration."""
+        self._config = config
+        self._lease_seconds = config.lease
         self._renew()
         self._wake_all()
         return True
@@ -100,7 +105,7 @@ class AnycastElection:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Lead for so long without a renewal, while the body runs; see `kubevip.abc.SupportsHandover`."""
+        """Extend the lease by `seconds` while the body runs; see `kubevip.abc.SupportsHandover`."""
         self._lease_seconds = seconds + self._config.lease
         try:
             self._renew()
@@ -122,7 +127,8 @@ class AnycastElection:
 
     def _report(self, group: _GroupState) -> float:
         """Report the state of one group; return the time at which it changes by itself."""
-        candidacy, now = group.candidacy, current_time()
+        candidacy = group.candidacy
+        now = current_time()
         if self._lease.valid_until <= now:
             self._renew()
         fitness = candidacy.fitness.value
@@ -131,11 +137,17 @@ class AnycastElection:
             group.leaving_since = math.inf
             if not group.term or group.lease is not self._lease:
                 self._set_term(group, next(_terms))
-            self._report_leading(group, None if fitness >= _SERVES_ALL else 0 if fitness <= _SERVES_NONE else fitness)
+            rank: int | None = fitness
+            if fitness >= _SERVES_ALL:
+                rank = None
+            elif fitness <= _SERVES_NONE:
+                rank = 0
+            self._report_leading(group, rank)
             return math.inf
         group.leaving_since = min(group.leaving_since, now)
         linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger
-        withdraw_at, end_at = group.leaving_since + _DEMOTED_SHARE * linger, group.leaving_since + linger
+        withdraw_at = group.leaving_since + _DEMOTED_SHARE * linger
+        end_at = group.leaving_since + linger
         if group.term and group.lease is self._lease and now < end_at:
             self._report_leading(group, 0, is_draining=now >= withdraw_at)
             return end_at if now >= withdraw_at else withdraw_at
@@ -144,7 +156,7 @@ class AnycastElection:
         return math.inf
 
     def _report_leading(self, group: _GroupState, rank: int | None, *, is_draining: bool = False) -> None:
-        """Report leadership. Nodes that serve all have no rank, so they are equal; others rank by their fitness."""
+        """Report leadership. Fully fit nodes have no rank, so they are equal. Other nodes are ranked by fitness."""
         group.lease = self._lease
         leading = Leading(
             term=group.term,

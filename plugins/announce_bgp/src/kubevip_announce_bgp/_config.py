@@ -17,7 +17,8 @@ from kubevip import Duration, IPAddress, NodeName, Port, Secret
 #: RFC 2385 as Linux has it (TCP_MD5SIG_MAXKEYLEN).
 LONGEST_PASSWORD = 80
 
-_MOST_PEERS, _MOST_COMMUNITIES = 64, 64
+_MAX_PEERS = 64
+_MAX_COMMUNITIES = 64
 _LARGEST = (1 << 32) - 1
 _AS_TRANS = 23456  # RFC 6793: stands in for a 4-byte AS
 
@@ -39,7 +40,7 @@ class Family(enum.Enum):
 
 
 class WhenUnfit(enum.Enum):
-    """The fate of an unfit node's routes."""
+    """What happens to the routes of an unfit node."""
 
     DEMOTE = "demote"
     WITHDRAW = "withdraw"
@@ -68,8 +69,8 @@ def read_community(text: str) -> str:
 
 
 def _check_communities(_: object, __: object, communities: tuple[str, ...]) -> None:
-    if len(communities) > _MOST_COMMUNITIES:
-        raise ValueError(f"expected at most {_MOST_COMMUNITIES} communities, got {len(communities)}")
+    if len(communities) > _MAX_COMMUNITIES:
+        raise ValueError(f"expected at most {_MAX_COMMUNITIES} communities, got {len(communities)}")
     for community in communities:
         read_community(community)
 
@@ -84,9 +85,9 @@ def _check_router_id(_: object, __: object, address: IPv4Address | None) -> None
         raise ValueError("0.0.0.0 is no router ID; leave it out")
 
 
-def _check_range(key: str, value: float | None, least: float, most: float, unit: str = "") -> None:
-    if value is not None and not least <= value <= most:
-        raise ValueError(f"{key}: {value:.10g}{unit} is not between {least:.10g}{unit} and {most:.10g}{unit}")
+def _check_range(key: str, value: float | None, low: float, high: float, unit: str = "") -> None:
+    if value is not None and not low <= value <= high:
+        raise ValueError(f"{key}: {value:.10g}{unit} is not between {low:.10g}{unit} and {high:.10g}{unit}")
 
 
 @frozen(kw_only=True)
@@ -118,9 +119,9 @@ class PeerConfig:
     name: str = ""
     """The peer's name in the status and in the `peers` of an address; default: its address, or its interface."""
     address: IPAddress | None = None
-    """The router's address. Without one the peering is unnumbered: the router is the neighbour on `interface`."""
+    """The router's address. Without one the BGP session is unnumbered: the router is the neighbour on `interface`."""
     interface: str = ""
-    """The device, or the VRF, through which the router is reached; default: as the routes say."""
+    """The interface, or the VRF, through which the router is reached; default: as the routes say."""
     asn: int | Literal["internal", "external"] = field(validator=_check_asn)
     """The router's AS. internal: that of this node. external: whichever it names."""
     port: Port = field(default=Port(179))
@@ -134,12 +135,12 @@ class PeerConfig:
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
     """This node's router ID towards the router; default: the announcer's."""
     source: IPAddress | None = None
-    """This node's address in the peering; default: the one that the kernel chooses."""
+    """This node's address in the BGP session; default: the one that the kernel chooses."""
     families: tuple[Family, ...] = ()
     """The families of routes that the router gets; default: that of its address, and both if it is unnumbered."""
     next_hops: tuple[IPAddress, ...] = ()
     """The next hop of routes, one for each family. Default: the source, and for the other family an address of the
-    source's device. IPv4 routes get the IPv6 next hop where that device has no IPv4 address (RFC 8950)."""
+    source's interface. IPv4 routes get the IPv6 next hop where that interface has no IPv4 address (RFC 8950)."""
     password: Secret = field(default="", repr=False)
     """The password of TCP MD5 (RFC 2385), at most 80 bytes."""
     password_file: Path | None = None
@@ -149,7 +150,7 @@ class PeerConfig:
     ttl_security: bool = False
     """Whether packets leave with a TTL of 255, and must come from within `multihop` hops, or one (RFC 5082)."""
     hold_time: Duration = field(default=Duration(30.0))
-    """The silence after which the peering ends, in whole seconds; keepalives take a third of it."""
+    """The silence after which the BGP session ends, in whole seconds; keepalives take a third of it."""
     passive: bool = False
     """Whether the router connects, and this node listens."""
     graceful_restart: Duration | None = None
@@ -175,7 +176,7 @@ class PeerConfig:
         if self.is_link_local and (self.passive or self.multihop):
             raise ValueError("an unnumbered or link-local peer can be neither passive nor multihop")
         if self.source is not None and self.source.version != self.version:
-            raise ValueError(f"source: {self.source} is not IPv{self.version}, as the peering is")
+            raise ValueError(f"source: {self.source} is not IPv{self.version}, as the session is")
         if len({it.version for it in self.next_hops}) < len(self.next_hops):
             raise ValueError("nextHops: list one address for each family at most")
         if self.password and self.password_file is not None:
@@ -223,11 +224,11 @@ class BgpConfig:
     """The announcer "bgp": routes to the virtual IPs, sent to routers."""
 
     asn: int | None = field(default=None, validator=_check_asn)
-    """The AS of the nodes. With one AS for all, routers compare the MED by which a new holder outbids the old one."""
+    """The AS of the nodes. If all share one AS, routers compare MEDs, and so prefer the new holder after a failover."""
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
-    """Default: the source address of an IPv4 peering; for IPv6, a number made from the node's name."""
+    """Default: the source address of an IPv4 BGP session; for IPv6, a number made from the node's name."""
     peers: tuple[PeerConfig, ...] = ()
-    """The routers. A change touches only the peerings that differ."""
+    """The routers. A change touches only the BGP sessions that differ."""
     labels: Mapping[str, str] = field(factory=dict[str, str])
     """This node's labels, for `nodeSelector`. The source `k8s` fills them in."""
     communities: tuple[str, ...] = field(default=(), validator=_check_communities)
@@ -242,8 +243,8 @@ class BgpConfig:
         for_all = Counter(it.title for it in self.peers if not it.nodes and not it.node_selector)
         if twice := [name for name, count in for_all.items() if count > 1]:
             raise ValueError(f"peers: two are called {twice[0]!r}; give each a name of its own")
-        if len(for_all) > _MOST_PEERS:
-            raise ValueError(f"peers: a node has at most {_MOST_PEERS}, and these are {len(for_all)}")
+        if len(for_all) > _MAX_PEERS:
+            raise ValueError(f"peers: a node has at most {_MAX_PEERS}, and these are {len(for_all)}")
 
     def describe_connection(self, peer: PeerConfig) -> Mapping[str, object]:
         """Return the settings on which a peer's connection and its OPEN message depend, by their keys."""
@@ -284,9 +285,9 @@ class Advertisement:
     local_preference: int | None = None
     """The route's LOCAL_PREF, which only peers in the same AS get; default 100."""
     med: int | None = None
-    """The route's MED; the lowest wins. Default: none with anycast, else one by which a new holder outbids the old."""
+    """The route's MED; the lowest wins. Default: none with anycast, otherwise lower than the previous holder's."""
     prepend: int = 0
-    """How many more times the node's AS stands in the path; routers of other ASes prefer the shortest."""
+    """How many extra times the node's AS appears in the AS path. Routers of other ASes prefer the shortest path."""
     peers: tuple[str, ...] = ()
     """The names of the peers that get the route; default: all."""
     aggregation_length: int | None = None
@@ -318,7 +319,7 @@ class RouteConfig:
     protocol: int = 248
     """The number that marks the origin of the routes."""
     route_type: RouteType = RouteType.UNICAST
-    """The type of the routes; unicast ones lead to the address's device."""
+    """The type of the routes; unicast ones lead to the address's interface."""
     metric: int | None = None
     """Distinguishes these routes from those of other programs and instances; default: made from the instance's name."""
     clean: bool = False
@@ -338,12 +339,12 @@ class AnycastConfig:
     """The election "anycast": every fit node holds the addresses, and routers spread the clients."""
 
     when_unfit: WhenUnfit = WhenUnfit.DEMOTE
-    """demote: the routes stay with the worst preference, so a check that fails everywhere takes nothing away.
-    withdraw: they go, so that another site can take over."""
+    """demote: the routes stay with the worst preference, so a check that fails on all nodes causes no outage. withdraw:
+    the routes are withdrawn, so that another site can take over."""
     linger: Duration = field(default=Duration(1.0))
     """How long a node that is drained goes on answering while the routers follow; at a stop, 1 s at most."""
     lease: Duration = field(default=Duration(1.0))
-    """How long the routes and addresses of a control process that hangs stay."""
+    """How long the routes and addresses stay if the control process hangs."""
 
     def __attrs_post_init__(self) -> None:
         _check_range("linger", self.linger, 0, 600, " s")

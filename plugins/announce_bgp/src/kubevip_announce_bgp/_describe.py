@@ -28,7 +28,8 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
     peers = config.peers_of(outlook.node_name)
     problems = [problem for peer in peers.values() for problem in _check_peer(peer, config.peers.index(peer))]
     prefixes: dict[str, list[str]] = {name: [] for name in peers}
-    known, groups = {it.title for it in config.peers}, dict[str, str]()
+    known = {it.title for it in config.peers}
+    groups = dict[str, str]()
     for vip in outlook.vips:
         try:
             routes = make_routes(vip)
@@ -51,7 +52,7 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
         if not sent:
             message = f"{outlook.node_name} has no peer for {family} routes, so it cannot hold {vip.name}"
             problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
-    problems += _check_takeover(config, outlook)
+    problems += _check_failover(config, outlook)
     lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
     firewall = [rule for peer in peers.values() for rule in _find_firewall_rules(peer)]
     openings = [opening for peer in peers.values() for opening in _find_openings(peer)]
@@ -66,9 +67,9 @@ def describe_route(config: RouteConfig, outlook: Outlook) -> Description:
 
 def describe_anycast(config: AnycastConfig, outlook: Outlook) -> Description:
     """Say that every fit node holds, and warn of an address that all of them would answer for on a segment."""
-    fate = "stay with the worst preference" if config.when_unfit is WhenUnfit.DEMOTE else "are withdrawn"
-    line = f"every fit node holds; an unfit node's routes {fate}; a drained one answers for {config.linger:g} s more"
-    problems = [*filter(None, map(_check_device, outlook.vips))]
+    effect = "stay with the worst preference" if config.when_unfit is WhenUnfit.DEMOTE else "are withdrawn"
+    line = f"every fit node holds; an unfit node's routes {effect}; a drained one answers for {config.linger:g} s more"
+    problems = [*filter(None, map(_check_interface, outlook.vips))]
     if config.when_unfit is WhenUnfit.DEMOTE and (
         vip := next((it for it in outlook.vips if "route" in it.announcers), None)
     ):
@@ -80,15 +81,15 @@ def describe_anycast(config: AnycastConfig, outlook: Outlook) -> Description:
     return Description(lines=(line,), problems=tuple(problems))
 
 
-def _check_device(vip: VirtualIP) -> Problem | None:
+def _check_interface(vip: VirtualIP) -> Problem | None:
     if vip.interface != "auto" or "address" not in vip.announcers:
         return None
     message = f"every node will have {vip.address}, and nodes on one segment would refuse each other: set interface: lo"
     return vip.places.problem(message, "interface", severity=Severity.WARNING)
 
 
-def _check_takeover(config: BgpConfig, outlook: Outlook) -> Iterator[Problem]:
-    """Ask for BFD where the MED of a new holder cannot outbid the route of a dead one."""
+def _check_failover(config: BgpConfig, outlook: Outlook) -> Iterator[Problem]:
+    """Recommend BFD if the MED of a new holder cannot override the route of a dead holder."""
     single = [it for it in outlook.vips if it.group not in outlook.groups_with_many_holders]
     without = [index for index, it in enumerate(config.peers) if it.bfd is None]
     routers = {it.ends for it in config.peers if it.nodes or it.node_selector}

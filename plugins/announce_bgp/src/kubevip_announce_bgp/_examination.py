@@ -1,6 +1,7 @@
-"""Examines the peerings of this node for `kubevip doctor`.
+"""Checks the BGP sessions of this node for `kubevip doctor`.
 
-It never connects to a router: a connection that ends without a word counts as an error there, and delays the next one.
+It never connects to a router, because a router counts a connection that closes without a BGP message as an error, and
+delays the next one.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ def examine_bgp(config: BgpConfig, outlook: Outlook) -> Iterator[Finding]:
 
 
 def _examine_peer(config: BgpConfig, peer: PeerConfig, outlook: Outlook) -> Finding:
-    what, remedy = f"BGP peer {peer.title}", "correct the peer's settings, or this machine's network"
+    what = f"BGP peer {peer.title}"
+    remedy = "correct the peer's settings, or this machine's network"
     if peer.address is None:
         device = outlook.machine.interface(peer.interface)
         if device is not None and device.is_up and any(it.is_link_local for it in device.addresses if it.version == 6):

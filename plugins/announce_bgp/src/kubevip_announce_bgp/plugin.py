@@ -42,7 +42,7 @@ async def open_anycast(config: AnycastConfig, host: Host) -> AsyncGenerator[Elec
 
 
 async def examine_bgp(config: BgpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Check each peering."""
+    """Check each BGP session."""
     from kubevip_announce_bgp._examination import examine_bgp
 
     return list(examine_bgp(config, outlook))
@@ -70,7 +70,7 @@ BGP = Provider(
         "peer-degraded": "A BGP session is up, but lacks BFD or an address family.",
         **_WORKER_PROBLEM_KINDS,
     },
-    stays_open=lambda config: True,  # the first address finds the peerings up, and the last one does not end them
+    stays_open=lambda config: True,  # sessions are up before the first address, and stay after the last
 )
 
 ROUTE = Provider(

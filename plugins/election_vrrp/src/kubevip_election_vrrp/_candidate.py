@@ -1,4 +1,4 @@
-"""Stands for one group: feeds the router with adverts, time and fitness, sends its adverts, and reports to the core."""
+"""Runs the election for one group: drives the state machine, sends its advertisements, and reports to the core."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.vrrp")
 
 _TERMS = itertools.count(1)
-_FIRST_WILL = 1000  # a goodbye, which comes after all cleanups
-#: The loser's last announcement may still be under way, and Linux ignores a second change within a second.
+_FIRST_CLEANUP_ORDER = 1000  # the goodbye runs after all other cleanup actions
+#: The delay before the addresses are announced a second time after a split brain. The loser's last announcement may
+#: still be in flight, and Linux ignores a second change within one second.
 _ANNOUNCE_AGAIN_SECONDS = 1.1
 
 
@@ -34,9 +35,10 @@ class Candidate:
 
     def __init__(self, candidacy: Candidacy, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
         routers = config.routers_of(candidacy.group)
-        self.config, self.is_cut_off = config, False
+        self.config = config
+        self.is_cut_off = False
         self.listens_until = -math.inf
-        """This node takes the group from nobody before that time, also when it hears no holder."""
+        """Until this time the node only listens, even if it hears no holder."""
         self.ports = [Port(router, config, password, network) for router in routers]
         self.router = Router(
             version=config.version,
@@ -44,26 +46,31 @@ class Candidate:
             fail_back_seconds=candidacy.placement.fail_back_seconds,
             now=current_time(),
         )
-        self._candidacy, self._host, self._network = candidacy, host, network
-        self.effective_priority = self._most_added = 0
+        self._candidacy = candidacy
+        self._host = host
+        self._network = network
+        self._max_added = 0
+        self.effective_priority = 0
         """The priority after the weights, also while the node is unfit and advertises a lower one."""
         self._vips: tuple[VirtualIP, ...] = ()
         self._reported: Leading | Following = Following()
-        self._timer, self._rivalries = CancelScope(), Latest(0)
+        self._timer = CancelScope()
+        self._split_brains = Latest(0)
         self._read_at = -math.inf  # when the sockets were last read
-        self._is_sole_holder = False  # at the last advert: this node had all addresses up, and heard no rival
+        # At the last advertisement: this node had all addresses, and heard no second holder.
+        self._is_sole_holder = False
         self._will: bytes | None = b""  # unknown: the process before this one may have left one
-        self._will_order = _FIRST_WILL + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
+        self._cleanup_order = _FIRST_CLEANUP_ORDER + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
 
     async def run(self, held_until: float) -> None:
-        """Stand until cancelled; a holder then says goodbye. The core has silenced the addresses by that time.
+        """Take part in the election until cancelled. A holder then sends a goodbye; its addresses no longer answer.
 
-        After a crash the keeper says goodbye, when it has closed the fence.
+        After a crash, the keeper closes the fence, and then sends the goodbye.
 
         :param held_until: the process before this one has asked the backups to wait until then.
         """
         with ExitStack() as stack:
-            stack.callback(self._leave_will, None)
+            stack.callback(self._set_cleanup, None)
             self._follow_vips()
             for port in self.ports:
                 stack.callback(port.close)
@@ -77,7 +84,7 @@ class Candidate:
                 async with create_task_group() as tg:
                     for port in self.ports:
                         tg.start_soon(port.run, self.step)
-                    tg.start_soon(self._announce_after_rivals)
+                    tg.start_soon(self._announce_after_split_brain)
                     while True:
                         self.step()
                         with CancelScope(deadline=self.router.due) as self._timer:
@@ -89,7 +96,7 @@ class Candidate:
 
     @property
     def is_too_quick(self) -> bool:
-        """Whether a backup may take over before this node's addresses expire, as they must where there is no fence."""
+        """Whether a backup may take over before this node's addresses expire, which matters without a fence."""
         return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
 
     def wake(self) -> None:
@@ -97,8 +104,9 @@ class Candidate:
         self._timer.cancel()
 
     def step(self) -> None:
-        """Bring the router up to date, send its advert, and report to the core."""
-        now, router = current_time(), self.router
+        """Bring the router up to date, send its advertisement, and report to the core."""
+        now = current_time()
+        router = self.router
         self._follow_vips()
         self._update_rank(now)
         router.set_link(all([port.is_up() for port in self.ports]), now)
@@ -111,23 +119,25 @@ class Candidate:
             self._report_following()
         elif priority is not None and router.state is State.HOLDER:
             self._report_leading(now)
-        if router.rivalries != self._rivalries.value:
-            self._rivalries.set(router.rivalries)
+        if router.split_brains != self._split_brains.value:
+            self._split_brains.set(router.split_brains)
         self._timer.deadline = router.due
 
     def _receive(self, now: float) -> None:
-        """Pass the adverts that have come to the router."""
-        # A goodbye may have waited in the socket while this process hung. Only the last reading bounds its age.
-        read_before, self._read_at = self._read_at, now
+        """Pass the advertisements that have come to the router."""
+        # A goodbye may have waited in the socket while this process hung. It is only known to be newer than the
+        # previous read.
+        read_before = self._read_at
+        self._read_at = now
         for port in self.ports:
-            for source, advert in port.receive():
-                # The first router alone breaks ties: each of two nodes may have the higher address on one device.
+            for source, advertisement in port.receive():
+                # The first router alone breaks ties: each of two nodes may have the higher address on one interface.
                 wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
-                is_silenced = advert.is_silenced and not self._hears_mismatch()
+                is_silenced = advertisement.is_silenced and not self._hears_mismatch()
                 heard = Heard(
                     sender=self._name_of(source),
-                    priority=advert.priority,
-                    interval_seconds=advert.interval_seconds,
+                    priority=advertisement.priority,
+                    interval_seconds=advertisement.interval_seconds,
                     wins_tie=wins_tie,
                     silenced_after=read_before if is_silenced else -math.inf,
                 )
@@ -144,11 +154,15 @@ class Candidate:
                 port.set_vips(vips)
 
     def _update_rank(self, now: float) -> None:
-        config, candidacy, prefer = self.config, self._candidacy, self._candidacy.placement.prefer
-        own, fitness, added = config.member(self._host.node_name), candidacy.fitness.value, candidacy.weights.value
-        self._most_added = max(self._most_added, added)
+        config = self.config
+        candidacy = self._candidacy
+        prefer = self._candidacy.placement.prefer
+        own = config.member(self._host.node_name)
+        fitness = candidacy.fitness.value
+        added = candidacy.weights.value
+        self._max_added = max(self._max_added, added)
         others = (config.priority_of(it, prefer) for it in config.members if it is not own)
-        best = tuple(weigh(it, weight=config.weight, added=self._most_added) for it in others)
+        best = tuple(weigh(it, weight=config.weight, added=self._max_added) for it in others)
         self.router.other_priorities = None if own is None else best
         self.router.may_hold = candidacy.may_lead() and now >= self.listens_until
         self.effective_priority = weigh(
@@ -156,7 +170,7 @@ class Candidate:
         )
         if self.is_cut_off or candidacy.is_drained.value:
             fitness = 0
-        elif config.weight and not fitness:  # the weight counts in the place of the checks, and of no other fault
+        elif config.weight and not fitness:  # the weight replaces the checks, but no other failure
             fitness = candidacy.fitness_without_checks.value
         self.router.set_rank(rank_of(self.effective_priority, fitness), now)
 
@@ -176,53 +190,58 @@ class Candidate:
         if following != self._reported:
             self._reported = following
             self._candidacy.report(following)
-            self._leave_will(None)
+            self._set_cleanup(None)
 
     def _report_leading(self, now: float) -> None:
-        takeover, before = self.router.takeover, self._reported
+        failover = self.router.failover
+        before = self._reported
         if isinstance(before, Leading) and now < before.valid_until:
-            term, cause, needs_probes = before.term, before.cause, True
+            term = before.term
+            cause = before.cause
+            needs_probes = True
         else:
             cause = Cause(
-                kind=takeover.kind,
-                why=takeover.why,
-                silent_since=takeover.silent_since,
+                kind=failover.kind,
+                why=failover.why,
+                silent_since=failover.silent_since,
                 stood_at=now,
-                may_be_fault=takeover.may_be_fault,
+                may_be_fault=failover.may_be_fault,
             )
-            term, needs_probes = next(_TERMS), takeover is not UPGRADED
+            term = next(_TERMS)
+            needs_probes = failover is not UPGRADED
         self._reported = Leading(
             term=term,
             valid_until=self.router.valid_until,
             cause=cause,
             needs_probes=needs_probes,
-            vacant_until=takeover.vacant_until,
+            vacant_until=failover.vacant_until,
         )
         self._candidacy.report(self._reported)
-        # A holder that never got an address, as when a probe was answered, cannot promise that the address is silent.
-        has_rival = self.router.has_rival(now) or self._hears_mismatch()
-        self._is_sole_holder = self.router.rank.is_fit and self._candidacy.has_all_up() and not has_rival
+        # A holder that never got an address, for example because it was in use, cannot promise that nobody answers for
+        # it.
+        has_second_holder = self.router.has_second_holder(now) or self._hears_mismatch()
+        self._is_sole_holder = self.router.rank.is_fit and self._candidacy.has_all_up() and not has_second_holder
         goodbyes = (
             (port.site.device, it.source.packed, it.destination.packed, it.payload)
             for port in self.ports
             for it in port.make_packets(GOODBYE, self.config.interval_seconds, is_silenced=self._is_sole_holder)
             if port.site is not None
         )
-        self._leave_will(raw.make_will(goodbyes))
+        self._set_cleanup(raw.make_will(goodbyes))
 
-    def _leave_will(self, will: bytes | None) -> None:
+    def _set_cleanup(self, will: bytes | None) -> None:
         if will != self._will:
             self._will = will
-            self._host.will(self._will_order, raw.WILL_FUNCTION, will)
+            self._host.will(self._cleanup_order, raw.WILL_FUNCTION, will)
 
     def _holds(self) -> bool:
         return self.router.state is State.HOLDER and current_time() < self.router.valid_until
 
-    async def _announce_after_rivals(self) -> None:
-        """Win back the clients that learned another holder's hardware address."""
-        seen = self._rivalries.value
+    async def _announce_after_split_brain(self) -> None:
+        """Announce the addresses again after a split brain, because clients may have learned the other MAC address."""
+        seen = self._split_brains.value
         while True:
-            seen = await self._rivalries.wait_for_change(seen)
+            seen = await self._split_brains.wait_for_change(seen)
             for _ in range(2):
                 machine = await self._network.read_machine()
                 held = [

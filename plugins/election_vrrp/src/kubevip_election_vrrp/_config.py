@@ -11,7 +11,8 @@ from attrs import field, frozen
 
 from kubevip import Duration, GroupName, IPAddress, MemberName, Secret
 
-#: keepalived sums a pseudo-header, too; before 1.3.6 one with the multicast destination even for unicast.
+#: The checksum variants. keepalived includes a pseudo-header. Before version 1.3.6 that header had the multicast
+#: destination even for unicast.
 Checksum = Literal["keepalived", "keepalived-1.3", "rfc9568"]
 
 PASSWORD_BYTES = 8  # RFC 3768 5.3.10
@@ -26,7 +27,7 @@ class MemberConfig:
     priority: int | None = None
     """1-255; the highest holds. None: the election's `priority`."""
     address: IPAddress | None = None
-    """The source of its adverts. Needed for `unicast`; a machine also knows itself by it."""
+    """The source of its advertisements. Needed for `unicast`; a machine also knows itself by it."""
 
     def __attrs_post_init__(self) -> None:
         if self.priority is not None:
@@ -44,11 +45,12 @@ class RouterConfig:
     id: int
     """1-255; keepalived's `virtual_router_id`."""
     interface: str = "auto"
-    """The device for adverts; `auto`: that of the first listed address."""
+    """The interface for advertisements; `auto`: that of the first listed address."""
     group: GroupName = ""
     """The group that it elects for; empty: the election's only group."""
     addresses: tuple[IPAddress, ...] = ()
-    """The addresses that adverts list. Empty: those of the group, and of several routers those on its device."""
+    """The addresses that advertisements list. Empty: those of the group, and of several routers those on its
+    interface."""
     peers: tuple[IPAddress, ...] = ()
     """Send unicast to these addresses. The list may have this machine's own, which is then the source."""
 
@@ -73,7 +75,7 @@ class VrrpConfig:
     peers: tuple[IPAddress, ...] = ()
     """As in `routers`, for the only router."""
     routers: tuple[RouterConfig, ...] = ()
-    """In the place of the four keys above: several routers."""
+    """Several routers. Use this instead of the four keys above."""
     members: tuple[MemberConfig, ...] = ()
     """The machines, so that one file serves all of them."""
     priority: int = 100
@@ -86,9 +88,9 @@ class VrrpConfig:
     version: int = 3
     """2 or 3. keepalived speaks 2 over IPv4 by default. Of several routers, those of IPv6 always speak 3."""
     interval: Duration | None = None
-    """Between adverts; a lost holder is replaced after three to four. None: 100 ms, or 1 s with version 2."""
+    """Between advertisements; a lost holder is replaced after three to four. None: 100 ms, or 1 s with version 2."""
     password: Secret = field(default="", repr=False)
-    """Version 2: keepalived's `auth_pass`. Every advert shows it, so it only keeps clusters apart."""
+    """Version 2: keepalived's `auth_pass`. Every advertisement shows it, so it only keeps clusters apart."""
     password_file: Path | None = None
     """A file whose first line is that password."""
     checksum: Checksum = "keepalived"
@@ -140,8 +142,10 @@ class VrrpConfig:
 
     @property
     def interval_seconds(self) -> float:
-        """The time between adverts."""
-        return float(self.interval) if self.interval is not None else 1.0 if self.version == 2 else 0.1
+        """The time between advertisements."""
+        if self.interval is not None:
+            return float(self.interval)
+        return 1.0 if self.version == 2 else 0.1
 
     @property
     def all_routers(self) -> tuple[RouterConfig, ...]:
@@ -158,7 +162,7 @@ class VrrpConfig:
         """Return the entry of a node, if `members` has one."""
         return next((it for it in self.members if it.is_node(node_name)), None)
 
-    def explain_stranger(self, node_name: str) -> str:
+    def explain_non_member(self, node_name: str) -> str:
         """Return a warning for a node that `members` should list and does not; else ""."""
         if not self.members or self.member(node_name) is not None:
             return ""
@@ -166,7 +170,7 @@ class VrrpConfig:
         return f"{node_name} is none of the members ({names}), so it has priority {self.priority}; use the host names"
 
     def priority_of(self, member: MemberConfig | None, prefer: tuple[str, ...] = ()) -> int:
-        """Return the priority of a member; without one of its own, its place in the group's `prefer` raises it."""
+        """Return the priority of a member. If it has none of its own, its position in `prefer` raises the default."""
         if member is not None and member.priority is not None:
             return member.priority
         if member is not None and member.name in prefer:

@@ -1,4 +1,4 @@
-"""Describes the election for `kubevip check` and `plan`, and listens to the segment's adverts for `doctor`."""
+"""Describes the election for `kubevip check` and `plan`, and listens to the segment's advertisements for `doctor`."""
 
 from __future__ import annotations
 
@@ -22,18 +22,21 @@ if TYPE_CHECKING:
     from kubevip import Outlook, VirtualIP
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
 
-#: `doctor` listens for two adverts of keepalived's default, or of this interval, within its own time limit.
-_LEAST_LISTENING_SECONDS, _MOST_LISTENING_SECONDS = 2.2, 12.0
+#: `doctor` listens for two advertisements, at keepalived's default or the configured interval, within its time limit.
+_MIN_LISTENING_SECONDS = 2.2
+_MAX_LISTENING_SECONDS = 12.0
 
 
 def describe(config: VrrpConfig, outlook: Outlook) -> Description:
-    """Describe each router's adverts, and the problems of the keys."""
+    """Describe each router's advertisements, and the problems of the keys."""
     priority = weigh(config.priority_of(config.member(outlook.node_name)), weight=config.weight)
     lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
-    firewall, openings = list[str](), list[Opening]()
+    firewall = list[str]()
+    openings = list[Opening]()
     problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config, outlook)]
     for index, router in enumerate(config.all_routers):
-        path, vips = ("routers", index) if config.routers else (), _vips_of(router, outlook)
+        path = ("routers", index) if config.routers else ()
+        vips = _vips_of(router, outlook)
         listed = list_addresses(router, config, vips, outlook.machine)
         if config.version == 2 and listed and listed[0].version == 6 and not config.routers:
             problems.append(_problem("version 2 has no IPv6; use version 3", "version"))
@@ -74,11 +77,12 @@ def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
 
 
 def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
-    if stranger := config.explain_stranger(outlook.node_name):
+    if stranger := config.explain_non_member(outlook.node_name):
         yield _warning(stranger, "members")
     if config.weight and len(config.members) > 1:
         best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
-        unfit, fit = weigh(best, weight=config.weight, passes_checks=False), weigh(second, weight=config.weight)
+        unfit = weigh(best, weight=config.weight, passes_checks=False)
+        fit = weigh(second, weight=config.weight)
         if unfit >= fit:
             yield _warning(
                 f"a failed check moves nothing: the best member keeps priority {unfit}, and the next has "
@@ -96,10 +100,10 @@ def _check_password(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
 
 
 async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Listen for the adverts of each router, and compare them with those that this node would send."""
+    """Listen for the advertisements of each router, and compare them with those that this node would send."""
     findings: list[Finding] = []
     known = {(it.kind, it.objects) for it in problems_of(outlook.status or {})}  # `doctor` lists the daemon's problems
-    seconds = min(max(2.2 * config.interval_seconds, _LEAST_LISTENING_SECONDS), _MOST_LISTENING_SECONDS)
+    seconds = min(max(2.2 * config.interval_seconds, _MIN_LISTENING_SECONDS), _MAX_LISTENING_SECONDS)
 
     async def read_machine() -> Machine:
         return outlook.machine
@@ -115,7 +119,9 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
                 return
             heard: dict[object, int] = {}
             with move_on_after(seconds if port.is_up() else 0):
-                await port.run(lambda: heard.update((source, advert.priority) for source, advert in port.receive()))
+                await port.run(
+                    lambda: heard.update((source, advertisement.priority) for source, advertisement in port.receive())
+                )
             if problems := port.problems():
                 findings.extend(
                     Finding(fact=it.message, consequence=it.consequence, remedy=it.remedy)
@@ -126,7 +132,7 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
                 senders = ", ".join(f"{source} (priority {priority})" for source, priority in heard.items())
                 findings.append(Finding(fact=f"router {router.id}: the adverts of {senders} match this file"))
             elif not any(kind == "vrrp-mismatch" and str(router.id) in objects for kind, objects in known):
-                # A keepalived that drops this node's adverts is silent for seconds, although it holds.
+                # A keepalived that drops this node's advertisements is silent for seconds, although it holds.
                 findings.append(Finding(fact=f"router {router.id}: no peer advertises; only a holder does"))
 
     try:

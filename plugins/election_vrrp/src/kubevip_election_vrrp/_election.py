@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.vrrp")
 
-#: Up to this interval a busy machine would cost the lease, so the process asks for the lowest real-time priority.
-_LONGEST_URGENT_SECONDS, _FIFO_PRIORITY = 0.2, 1
+#: At or below this interval a busy machine could lose the lease, so the process requests the lowest real-time priority.
+_LONGEST_URGENT_SECONDS = 0.2
+_FIFO_PRIORITY = 1
 _TOO_QUICK = "a keepalived may take over before this node has withdrawn; lengthen `interval`"
 _BACKUPS_UNSEEN = "backups send nothing, so this node cannot see whether one is alive; check the status of each node"
 _HANDOVER_MARGIN_SECONDS = 2.0  # for the other services to get ready
@@ -49,7 +50,7 @@ class NoRouter(Permanent, ElectionError):
 
 @asynccontextmanager
 async def open_election(config: VrrpConfig, host: Host, network: Network | None = None) -> AsyncGenerator[Vrrp]:
-    """Open the election; sockets are opened for each group that it stands for.
+    """Open the election. Sockets are opened later, for each group that this node is a candidate for.
 
     :param network: None: this machine's.
     :raises NoPassword: naming the file.
@@ -77,22 +78,27 @@ class Vrrp:
     follows_fitness = True
 
     def __init__(self, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
-        self._config, self._password, self._host, self._network = config, password, host, network
+        self._config = config
+        self._password = password
+        self._host = host
+        self._network = network
         self._candidates: dict[str, Candidate] = {}
-        self._gateway_problem = self._password_problem = ""
+        self._gateway_problem = ""
+        self._password_problem = ""
         before = cast("Mapping[str, float]", {} if host.handed_over is None else host.handed_over.state["held_until"])
         self._held_until = {group: until - time.monotonic() + current_time() for group, until in before.items()}
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand for a group until cancelled.
+        """Take part in the election for a group until cancelled.
 
         :raises NoRouter: when no router is for the group, or another group has its routers.
         """
-        group, routers = candidacy.group, self._config.routers_of(candidacy.group)
+        group = candidacy.group
+        routers = self._config.routers_of(candidacy.group)
         if not routers:
             raise NoRouter(f"no router is for group {group!r}: add one to `routers`")
-        if rival := next((it for it in self._candidates if self._config.routers_of(it) == routers), None):
-            raise ElectionError(f"router {routers[0].id} elects for group {rival!r}: give {group!r} one of its own")
+        if other := next((it for it in self._candidates if self._config.routers_of(it) == routers), None):
+            raise ElectionError(f"router {routers[0].id} elects for group {other!r}: give {group!r} one of its own")
         candidate = self._candidates[group] = Candidate(
             candidacy, self._config, self._password, self._host, self._network
         )
@@ -123,9 +129,11 @@ class Vrrp:
         while True:
             await sleep(_PASSWORD_SECONDS)
             try:
-                password, why = await in_background(self._config.read_password), "it is empty"
+                password = await in_background(self._config.read_password)
+                why = "it is empty"
             except OSError as error:
-                password, why = b"", str(error.strerror)
+                password = b""
+                why = str(error.strerror)
             is_broken = not password and bool(self._password)
             self._password_problem = f"{self._config.password_file} cannot be used ({why})" if is_broken else ""
             if password and password != self._password:
@@ -141,7 +149,7 @@ class Vrrp:
                 await neighbours.watch_gateway(device, source, gateway, self._host.keep_open, self._set_gateway_problem)
                 self._set_gateway_problem(f"this node is unfit: its gateway {gateway} on {device} does not answer")
             except OSError as error:
-                self._set_gateway_problem(f"this node is unfit: its gateway cannot be asked: {error.strerror}")
+                self._set_gateway_problem(f"this node is unfit: its gateway cannot be probed: {error.strerror}")
                 await sleep(neighbours.ASK_EVERY_SECONDS)
 
     def _set_gateway_problem(self, problem: str = "") -> None:
@@ -194,17 +202,19 @@ class Vrrp:
     def status(self) -> Mapping[str, object]:
         """Return each router's state, the problems, and the counts of ignored packets by reason."""
         ports = [(group, it.router, port) for group, it in self._candidates.items() for port in it.ports]
-        stranger = self._config.explain_stranger(self._host.node_name)
+        stranger = self._config.explain_non_member(self._host.node_name)
         problems = [
-            ProblemDetail("vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "see to that path"),
-            ProblemDetail("vrrp-password", (), self._password_problem, "its old content stays in use", "mend the file"),
+            ProblemDetail(
+                "vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "check the path to the gateway"
+            ),
+            ProblemDetail("vrrp-password", (), self._password_problem, "its old content stays in use", "fix the file"),
             ProblemDetail("vrrp-stranger", (self._host.node_name,), stranger, "another node may be preferred"),
         ]
         problems += [problem for _, _, port in ports for problem in port.problems()]
         return {
             "routers": [
                 {
-                    "id": port.advert.router_id,
+                    "id": port.advertisement.router_id,
                     "group": group,
                     "device": None if port.site is None else port.site.device,
                     "state": router.state.value,

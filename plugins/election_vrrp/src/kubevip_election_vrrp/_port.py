@@ -1,4 +1,4 @@
-"""One router ID on one device: keeps its socket open, sends its adverts, and sorts the packets that come."""
+"""One router ID on one interface: keeps its socket open, sends its advertisements, and validates received packets."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from attrs import evolve, frozen
 
 from kubevip.errors import NotPermittedError
 from kubevip.status import ProblemDetail
-from kubevip_election_vrrp._protocol.advert import Malformed, decode, encode
+from kubevip_election_vrrp._protocol.advertisement import Malformed, decode, encode
 from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
-from kubevip_election_vrrp._site import NoSite, find_site, list_addresses, make_advert
+from kubevip_election_vrrp._site import NoSite, find_site, list_addresses, make_advertisement
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -22,19 +22,21 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Machine, VirtualIP
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
     from kubevip_election_vrrp._network.link import Link
-    from kubevip_election_vrrp._protocol.advert import Advert, Packet
+    from kubevip_election_vrrp._protocol.advertisement import Advertisement, Packet
     from kubevip_election_vrrp._protocol.mismatch import Mismatch
     from kubevip_election_vrrp._site import Site
 
 logger = logging.getLogger("kubevip.vrrp")
 
 _RETRY_SECONDS = 1.0
-_REST_SECONDS = 0.002  # after each reading, so that a flood leaves the processor to others
-#: A mismatch is shown until so many of its intervals, and so many seconds, have passed without it. keepalived puts
-#: its next advert off whenever it drops one, so it is silent for seconds.
-_SHOWN_INTERVALS, _SHOWN_SECONDS = 4, 20.0
-#: With these errors the socket is sound: a firewall, or a peer that is away. The probes keep a second holder out.
-_PASSING = (errno.EPERM, errno.EAGAIN, errno.ENOBUFS, errno.EHOSTUNREACH)
+_REST_SECONDS = 0.002  # the pause after each read, so that a flood cannot monopolize the CPU
+#: A mismatch stays in the status until both _SHOWN_INTERVALS and _SHOWN_SECONDS have passed without it. keepalived
+#: delays its next advertisement whenever it drops one, so it may send nothing for seconds.
+_SHOWN_INTERVALS = 4
+_SHOWN_SECONDS = 20.0
+#: After these errors the socket is still usable: the cause is a firewall or an unreachable peer. The address probes
+#: prevent a split brain meanwhile.
+_TRANSIENT_ERRORS = (errno.EPERM, errno.EAGAIN, errno.ENOBUFS, errno.EHOSTUNREACH)
 
 
 @frozen(kw_only=True)
@@ -47,7 +49,7 @@ class Network:
 
 @frozen
 class _Shown:
-    """A mismatch with the adverts of `source`, which the status shows until a time."""
+    """A mismatch with the advertisements of `source`, which the status shows until a time."""
 
     problem: ProblemDetail
     source: IPAddress
@@ -57,19 +59,23 @@ class _Shown:
 class Port:
     """One virtual router on this machine.
 
-    `site` is None while there is no socket. `advert` is this node's own, with priority 0. `ignored` counts packets by
-    the reason for which they did not count.
+    `site` is None while there is no socket. `advertisement` is this node's own, with priority 0. `ignored` counts the
+    ignored packets by reason.
     """
 
     def __init__(self, router: RouterConfig, config: VrrpConfig, password: bytes, network: Network) -> None:
         self.site: Site | None = None
-        self.advert = make_advert(router, config, (), password)
+        self.advertisement = make_advertisement(router, config, (), password)
         self.ignored = Counter[str]()
-        self._router, self._config, self._network = router, config, network
+        self._router = router
+        self._config = config
+        self._network = network
         self._link: Link | None = None
         self._machine: Machine | None = None
         self._vips: Collection[VirtualIP] = ()
-        self._in_use, self._trouble, self._is_refused = CancelScope(), "", False
+        self._in_use = CancelScope()
+        self._problem = ""
+        self._is_refused = False
         self._mismatches: dict[str, _Shown] = {}  # by key
         self.logs_problems = True  # `doctor` prints them itself
 
@@ -87,15 +93,15 @@ class Port:
                 "election vrrp needs CAP_NET_RAW: run as root, or grant it (systemd: AmbientCapabilities=CAP_NET_RAW)"
             ) from error
         except NoSite as error:
-            self._set_trouble(str(error))
+            self._set_problem(str(error))
         except OSError as error:
-            self._set_trouble(self._explain(error))
+            self._set_problem(self._explain(error))
         else:
             self.site = site
             self._list_addresses()
 
     async def run(self, step: Callable[[], None]) -> None:
-        """Call `step` whenever packets have come, and replace a socket that is of no use, until cancelled."""
+        """Call `step` whenever packets arrive, and reopen a broken socket, until cancelled."""
         while True:
             with CancelScope() as self._in_use:
                 while self.site is not None and self._link is not None:
@@ -110,25 +116,27 @@ class Port:
         """Close the socket."""
         if self._link is not None:
             self._link.close()
-        self.site = self._link = None
+        self.site = None
+        self._link = None
 
     def set_vips(self, vips: Collection[VirtualIP]) -> None:
         """Record the group's virtual IPs."""
-        self._vips, before = vips, self.advert
+        self._vips = vips
+        before = self.advertisement
         if self.site is None:
             return
         self._list_addresses()
-        if any(len(it) != len(self.site.source.packed) for it in self.advert.addresses):
-            self.advert = before
+        if any(len(it) != len(self.site.source.packed) for it in self.advertisement.addresses):
+            self.advertisement = before
             self._drop_link(f"router {self._router.id}: the addresses are of another IP version now")
-        elif self.advert != before:
+        elif self.advertisement != before:
             logger.warning(
                 "router %d lists other addresses now: keepalived will ignore these adverts until it has the same list",
                 self._router.id,
             )
 
     def is_up(self) -> bool:
-        """Return whether adverts can be sent and heard now."""
+        """Return whether advertisements can be sent and heard now."""
         if self.site is None or self._link is None:
             return False
         try:
@@ -137,20 +145,22 @@ class Port:
             self._drop_link(self._explain(error))
             return False
         if not has_carrier:
-            self._set_trouble(f"router {self._router.id}: {self.site.device} has no link")
+            self._set_problem(f"router {self._router.id}: {self.site.device} has no link")
         elif not self._is_refused:
-            self._set_trouble("")
+            self._set_problem("")
         return has_carrier
 
     def make_packets(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> list[Packet]:
-        """Return an advert for each destination; none while there is no socket."""
+        """Return an advertisement for each destination; none while there is no socket."""
         if self.site is None:
             return []
-        advert = evolve(self.advert, priority=priority, interval_seconds=interval_seconds, is_silenced=is_silenced)
-        return [encode(advert, self.site.source, destination) for destination in self.site.destinations]
+        advertisement = evolve(
+            self.advertisement, priority=priority, interval_seconds=interval_seconds, is_silenced=is_silenced
+        )
+        return [encode(advertisement, self.site.source, destination) for destination in self.site.destinations]
 
     def send(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> bool:
-        """Advertise; return False if the socket is of no use any more."""
+        """Send an advertisement; return False if the socket is broken."""
         errors: list[OSError] = []
         packets = self.make_packets(priority, interval_seconds, is_silenced=is_silenced)
         for packet in packets:
@@ -161,46 +171,47 @@ class Port:
                 errors.append(error)
         self._is_refused = any(it.errno == errno.EPERM for it in errors)
         if self._is_refused:
-            self._set_trouble(f"router {self._router.id}: this machine's firewall drops adverts; let protocol 112 out")
-        elif errors and sum(it.errno not in _PASSING for it in errors) == len(packets):
+            self._set_problem(f"router {self._router.id}: this machine's firewall drops adverts; let protocol 112 out")
+        elif errors and sum(it.errno not in _TRANSIENT_ERRORS for it in errors) == len(packets):
             self._drop_link(self._explain(errors[0]))
         return self.site is not None
 
-    def receive(self) -> Iterator[tuple[IPAddress, Advert]]:
-        """Yield the source and the advert of each packet that has come and counts."""
+    def receive(self) -> Iterator[tuple[IPAddress, Advertisement]]:
+        """Yield the source and the advertisement of each received packet that is valid for this router."""
         if self._link is None or self.site is None:
             return
         for packet in self._link.receive():
             try:
-                advert = decode(packet, self.advert.checksum)
+                advertisement = decode(packet, self.advertisement.checksum)
             except Malformed as error:
                 if not self.ignored[str(error)]:
                     logger.warning("router %d ignores packets from %s: %s", self._router.id, packet.source, error)
                 self.ignored[str(error)] += 1
                 continue
-            if is_foreign(advert, self.advert):
+            if is_foreign(advertisement, self.advertisement):
                 self.ignored["other router"] += 1
                 continue
-            if (mismatch := find_mismatch(packet, advert, self.advert, self.site.peers)) is None:
+            if (mismatch := find_mismatch(packet, advertisement, self.advertisement, self.site.peers)) is None:
                 self._mismatches = {key: it for key, it in self._mismatches.items() if it.source != packet.source}
             else:
-                self._show_mismatch(mismatch, packet.source, advert.interval_seconds)
+                self._show_mismatch(mismatch, packet.source, advertisement.interval_seconds)
                 if not mismatch.is_obeyed:
                     self.ignored[mismatch.key] += 1
                     continue
-            yield packet.source, advert
+            yield packet.source, advertisement
 
     @property
     def hears_mismatch(self) -> bool:
-        """Whether a machine has lately sent adverts that differ from this node's, and so may hold the addresses."""
+        """Whether a machine recently sent mismatching advertisements, and so may hold the addresses too."""
         return any(current_time() < it.until for it in self._mismatches.values())
 
     def problems(self) -> list[ProblemDetail]:
         """Return the current problems."""
         found = [it.problem for it in self._mismatches.values() if current_time() < it.until]
-        if self._trouble:
-            consequence, remedy = "the peers do not hear this node", "see to the device, its address and the firewall"
-            found.insert(0, ProblemDetail("vrrp-unheard", (str(self._router.id),), self._trouble, consequence, remedy))
+        if self._problem:
+            consequence = "the peers do not hear this node"
+            remedy = "check the interface, its address and the firewall"
+            found.insert(0, ProblemDetail("vrrp-unheard", (str(self._router.id),), self._problem, consequence, remedy))
         return found
 
     def _show_mismatch(self, mismatch: Mismatch, source: IPAddress, interval_seconds: float) -> None:
@@ -219,13 +230,13 @@ class Port:
 
     def set_password(self, password: bytes) -> None:
         """Send and expect another password from now on."""
-        advert = make_advert(self._router, self._config, (), password)
-        self.advert = evolve(advert, addresses=self.advert.addresses)
+        advertisement = make_advertisement(self._router, self._config, (), password)
+        self.advertisement = evolve(advertisement, addresses=self.advertisement.addresses)
 
     def _list_addresses(self) -> None:
         assert self._machine is not None  # it was read before the socket was opened
         listed = list_addresses(self._router, self._config, self._vips, self._machine)
-        self.advert = make_advert(self._router, self._config, listed, self.advert.password)
+        self.advertisement = make_advertisement(self._router, self._config, listed, self.advertisement.password)
 
     def _explain(self, error: OSError) -> str:
         return f"router {self._router.id} cannot send adverts: {error.strerror or error}"
@@ -233,9 +244,9 @@ class Port:
     def _drop_link(self, why: str) -> None:
         self.site = None
         self._in_use.cancel()
-        self._set_trouble(why)
+        self._set_problem(why)
 
-    def _set_trouble(self, trouble: str) -> None:
-        if self.logs_problems and trouble and trouble != self._trouble:
-            logger.warning("%s", trouble)
-        self._trouble = trouble
+    def _set_problem(self, problem: str) -> None:
+        if self.logs_problems and problem and problem != self._problem:
+            logger.warning("%s", problem)
+        self._problem = problem

@@ -1,4 +1,4 @@
-"""Works out a router's device, source, peers and listed addresses on one machine, from its keys and its group."""
+"""Resolves a router's configuration on this machine: its interface, source, peers and advertised addresses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from attrs import frozen
 
 from kubevip.errors import ElectionError
 from kubevip_election_vrrp._config import PASSWORD_BYTES
-from kubevip_election_vrrp._protocol.advert import MULTICAST, NO_AUTHENTICATION, PASS, Advert
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, NO_AUTHENTICATION, PASS, Advertisement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
 
 #: By IP version: the count field has a byte, and 90 addresses of IPv6 fill a packet of 1,500 bytes.
-_MOST_LISTED = {4: 255, 6: 90}
+_MAX_LISTED = {4: 255, 6: 90}
 
 
 class NoSite(ElectionError):
-    """This machine lacks the device of a router, or an address to send from."""
+    """This machine lacks the interface of a router, or an address to send from."""
 
 
 @frozen(kw_only=True)
 class Site:
-    """The place of a router on this machine. `peers` are empty with multicast."""
+    """Where a router sends on this machine: interface, source address and peers. `peers` is empty with multicast."""
 
     device: str
     source: IPAddress
@@ -35,14 +35,14 @@ class Site:
 
     @property
     def destinations(self) -> tuple[IPAddress, ...]:
-        """The addresses that get a copy of each advert."""
+        """The addresses that get a copy of each advertisement."""
         return self.peers or (MULTICAST[self.source.version],)
 
 
 def list_addresses(
     router: RouterConfig, config: VrrpConfig, vips: Collection[VirtualIP], machine: Machine
 ) -> list[IPAddress]:
-    """Return the addresses that a router's adverts list; a link-local one comes first (RFC 9568 5.2.9)."""
+    """Return the addresses that a router's advertisements list; a link-local one comes first (RFC 9568 5.2.9)."""
     addresses = router.addresses
     if not addresses:
         if len(config.routers_of(router.group)) > 1 and router.interface != "auto":
@@ -51,15 +51,16 @@ def list_addresses(
         addresses = tuple(it.address for it in vips)
     version = min((it.version for it in _peers_of(router, config) or addresses), default=4)
     listed = sorted((not it.is_link_local, it.packed) for it in addresses if it.version == version)
-    return [ip_address(packed) for _, packed in (listed if router.addresses else listed[: _MOST_LISTED[version]])]
+    return [ip_address(packed) for _, packed in (listed if router.addresses else listed[: _MAX_LISTED[version]])]
 
 
 def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[VirtualIP], machine: Machine) -> Site:
-    """Return the place of a router on this machine.
+    """Return the interface, source address and peers of a router on this machine.
 
-    :raises NoSite: naming the missing device or address.
+    :raises NoSite: naming the missing interface or address.
     """
-    peers, listed = _peers_of(router, config), list_addresses(router, config, vips, machine)
+    peers = _peers_of(router, config)
+    listed = list_addresses(router, config, vips, machine)
     version = next((it.version for it in (*peers, *listed)), 4)
     named = (*peers, *(it.address for it in config.members if it.address is not None))
     own = [it for it in named if it.version == version and machine.device_of(it)]
@@ -84,10 +85,12 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
     return Site(device=device.name, source=sources[0], peers=tuple(it for it in peers if it not in own))
 
 
-def make_advert(router: RouterConfig, config: VrrpConfig, listed: Sequence[IPAddress], password: bytes) -> Advert:
-    """Return a router's advert, with priority 0. Version 2 has no IPv6, so such a router speaks version 3."""
+def make_advertisement(
+    router: RouterConfig, config: VrrpConfig, listed: Sequence[IPAddress], password: bytes
+) -> Advertisement:
+    """Return a router's advertisement, with priority 0. Version 2 has no IPv6, so such a router speaks version 3."""
     is_ipv6 = any(it.version == 6 for it in (*listed, *router.addresses))
-    return Advert(
+    return Advertisement(
         version=3 if is_ipv6 else config.version,
         router_id=router.id,
         priority=0,

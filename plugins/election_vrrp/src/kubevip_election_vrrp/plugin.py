@@ -23,14 +23,14 @@ def open_vrrp(config: VrrpConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_vrrp(config: VrrpConfig, outlook: Outlook) -> Description:
-    """Describe each router's adverts."""
+    """Describe each router's advertisements."""
     from kubevip_election_vrrp._describe import describe
 
     return describe(config, outlook)
 
 
 async def examine_vrrp(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Compare the adverts on the segment with this node's."""
+    """Compare the advertisements on the segment with this node's."""
     from kubevip_election_vrrp._describe import examine
 
     return await examine(config, outlook)

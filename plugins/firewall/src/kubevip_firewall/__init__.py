@@ -1,1 +1,1 @@
-"""Rules of the kernel around virtual IPs: egress from an address, and a filter of its ports."""
+"""nftables rules for virtual IPs: source NAT for egress traffic, and a port filter."""

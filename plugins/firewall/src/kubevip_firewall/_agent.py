@@ -1,4 +1,4 @@
-"""Keeps one table of nf_tables equal to an agent's configuration."""
+"""Keeps one nftables table in line with an agent's configuration."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def remove_table(table: str) -> bool:
 async def open_agent(
     name: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT, host: Host
 ) -> AsyncGenerator[TableAgent[ConfigT]]:
-    """Open an agent that takes changed sections in place."""
+    """Open an agent that applies configuration changes without a restart."""
     agent = TableAgent(table_name(name, host.instance), make, config)
     host.on_reconfigure(agent.reconfigure)
     yield agent
@@ -61,18 +61,20 @@ async def open_agent(
 class TableAgent(Generic[ConfigT]):
     """Replaces the whole table in one transaction at the start and after each change, and renews it.
 
-    :param make: returns the changes that fill the table of a configuration; none: it needs no table.
+    :param make: returns the changes that fill the table for a configuration; an empty result means no table.
     """
 
     def __init__(self, table: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT) -> None:
-        self._table, self._make, self._config = table, make, Latest(config)
+        self._table = table
+        self._make = make
+        self._config = Latest(config)
         self._limiter = CapacityLimiter(1)
         self._sockets: tuple[WriterSocket, OrderSocket] | None = None
         self._sizes: Sizes = {}
         self._has_warned = False
 
     def reconfigure(self, config: ConfigT) -> bool:
-        """Take a changed section."""
+        """Apply a changed configuration."""
         self._config.set(config)
         return True
 
@@ -100,7 +102,7 @@ class TableAgent(Generic[ConfigT]):
     def _replace(self, config: ConfigT) -> bool:
         """Write the table of a configuration; return whether it needs one.
 
-        The resets of `port-filter` need a kernel module of their own, so the ports are filtered without them, too.
+        The resets of `port-filter` need an extra kernel module. If that is missing, the ports are still filtered.
         """
         try:
             return self._write(config)
@@ -120,7 +122,8 @@ class TableAgent(Generic[ConfigT]):
         try:
             if self._sockets is None:
                 self._sockets = WriterSocket(self._table), OrderSocket(INET)
-            (netlink, orders), secret = self._sockets, new_secret()
+            netlink, orders = self._sockets
+            secret = new_secret()
             orders.use(secret)
             families = sorted({it.family for it in changes})
             needless = ARP not in families and netlink.has_table(ARP, self._table)

@@ -65,7 +65,7 @@ class EgressConfig:
     """The agent "egress": forwarded connections leave from a virtual IP."""
 
     rules: tuple[EgressRule, ...] = ()
-    """The rules; the first that matches a new connection counts."""
+    """The rules; the first that matches a new connection applies."""
     cluster: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of the cluster's Pods. Connections to them, and to Services, are not translated."""
 
@@ -79,9 +79,9 @@ class PortFilterConfig:
     before_nat: tuple[IPAddress, ...] = ()
     """Addresses of `open` that are also filtered before they are translated, which closes NodePorts and hostPorts."""
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
-    """The only devices on which the kernel answers ARP for each address; by itself it does on all."""
+    """The only interfaces on which the kernel answers ARP for each address; by itself it does on all."""
     reset_unknown: tuple[IPAddress, ...] = ()
-    """A TCP segment to these addresses gets a reset if it is no SYN, and destination NAT takes it for a new
+    """A TCP segment to these addresses gets a reset if it is not a SYN, but destination NAT treats it as a new
     connection."""
 
     def __attrs_post_init__(self) -> None:

@@ -1,9 +1,9 @@
-"""The contents of the agents' tables, as changes of nf_tables. Pure.
+"""Builds the agents' nftables tables, as lists of changes. Pure.
 
-Every table of the family `inet` has the set `alive` with one element that times out. Its rules have no effect without
-that element, so the table of a process that was killed or hangs does no harm for long, and neither does a saved copy.
-An order renews the element without a transaction (`kubevip_netfilter.nftables_orders`). The table of the family `arp`
-needs no such set: it only keeps the kernel from answering for addresses that go with the process.
+Every `inet` table has the set `alive`, with one element that expires. The rules have no effect without that element. So
+the table of a killed or hung process does no harm for long, and neither does a saved copy. An order, which is a control
+packet on `lo`, renews the element without a transaction (`kubevip_netfilter.nftables_orders`). The `arp` table needs no
+such set, because it only suppresses answers for addresses that disappear with the process.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from kubevip_firewall._config import DEVICE_NAME_BYTES, read_port
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attribute, attributes_of
 from kubevip_netfilter.nftables_orders import is_order
 from kubevip_netfilter.translation import FAMILIES
@@ -32,7 +33,11 @@ if TYPE_CHECKING:
 #: How long the rules work after the last renewal.
 ALIVE_SECONDS = 10
 
-_PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
+_NF_INET_PRE_ROUTING = 0
+_NF_INET_LOCAL_IN = 1
+_NF_INET_FORWARD = 2
+_NF_INET_LOCAL_OUT = 3
+_NF_INET_POST_ROUTING = 4
 #: After connection tracking, and before the translations of kube-proxy and of network plugins, at -100.
 _BEFORE_NAT_PRIORITY = -150
 #: Before the filters of kube-proxy and of network plugins, at 0 and -110.
@@ -41,17 +46,25 @@ _RESET_PRIORITY = -150
 _ORDERS_PRIORITY = -400
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
 _EGRESS_PRIORITY = 90
-_TYPE_TRANSPORT, _TYPE_PORT = 12, 13
-_ARP_INPUT, _META_IIFNAME = 0, 6
-_ARP_REQUEST, _ARP_OPERATION, _ARP_TARGET = b"\0\1", 6, 24  # offsets for Ethernet and IPv4 (RFC 826)
-_TCP, _TCP_FLAGS, _SYN = b"\x06", 13, b"\x02"  # RFC 9293 3.1
+_TYPE_TRANSPORT = 12
+_TYPE_PORT = 13
+_NF_ARP_IN = 0
+_META_IIFNAME = 6
+# offsets for Ethernet and IPv4 (RFC 826)
+_ARP_REQUEST = b"\0\1"
+_ARP_OPERATION = 6
+_ARP_TARGET = 24
+# RFC 9293 3.1
+_TCP = b"\x06"
+_TCP_FLAGS = 13
+_SYN = b"\x02"
 _ALIVE = struct.pack("=I", 1)
 
 
 def take_orders(table: str, secret: bytes) -> list[Change]:
     """Return the chain that renews `alive` at each order."""
     renews = is_order(nft.INET, secret) + nft.constant(1) + sets.change_set(sets.UPDATE, "alive")
-    hooked = nft.hook("filter", _OUTPUT, _ORDERS_PRIORITY)
+    hooked = nft.hook("filter", _NF_INET_LOCAL_OUT, _ORDERS_PRIORITY)
     return nft.add_chain(nft.INET, table, "orders", [renews + nft.verdict(nft.DROP)], hooked)
 
 
@@ -61,7 +74,9 @@ def sizes_of(changes: Iterable[Change]) -> Sizes:
     for change in changes:
         if change.kind == nft.NEWSETELEM:
             found = attributes_of(change.attributes, 0)
-            sizes[change.family, found[2][:-1].decode()] += len([*nft.keys_of(found[3])])
+            sizes[change.family, found[uapi.NFTA_SET_ELEM_LIST_SET][:-1].decode()] += len(
+                [*nft.keys_of(found[uapi.NFTA_SET_ELEM_LIST_ELEMENTS])]
+            )
     return sizes
 
 
@@ -71,21 +86,23 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
         return []
     changes = _begin(table)
     inside = [_goes_to(network) + nft.verdict(nft.ACCEPT) for network in config.cluster]
-    # A connection to a Service has its Pod's address by now, and any network may hold that.
+    # DNAT has already given a connection to a Service its Pod's address, which may be in any network.
     changes += nft.add_chain(nft.INET, table, "inside", [to.is_translated() + nft.verdict(nft.ACCEPT), *inside])
     # A Pod in the host's network has the node's address, and the node's own connections must keep that.
     first = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
     for position, rule in enumerate(config.rules):
-        changes += nft.add_chain(nft.INET, table, chain := f"rule{position}", _egress_rules(rule))
+        chain = f"rule{position}"
+        changes += nft.add_chain(nft.INET, table, chain, _egress_rules(rule))
         first += (_comes_from(source) + nft.verdict(nft.JUMP, chain) for source in rule.sources)
-    return changes + _hooked(table, first, nft.hook("nat", _POSTROUTING, _EGRESS_PRIORITY))
+    return changes + _hooked(table, first, nft.hook("nat", _NF_INET_POST_ROUTING, _EGRESS_PRIORITY))
 
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     """Return the changes that fill the table of the agent `port-filter`; none if it has no addresses."""
     if not config.open and not config.devices and not config.reset_unknown:
         return []
-    changes, rules = _begin(table) + _arp_table(table, config.devices), list[bytes]()
+    changes = _begin(table) + _arp_table(table, config.devices)
+    rules = list[bytes]()
     early = list[bytes]()
     for version, (_, size, address_kind, _, destination) in FAMILIES.items():
         opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
@@ -107,23 +124,34 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
             changes += _set(table, f"early{version}", address_kind, size, listed)
             is_listed = to.is_ip(version) + nft.load(nft.NETWORK, destination, size) + nft.is_in(f"early{version}")
             early.append(is_listed + _if_alive())
-    changes += _hooked(table, rules, nft.hook("filter", _INPUT, 0))
+    changes += _hooked(table, rules, nft.hook("filter", _NF_INET_LOCAL_IN, 0))
     if early:
-        changes += nft.add_chain(nft.INET, table, "early", early, nft.hook("filter", _PREROUTING, _BEFORE_NAT_PRIORITY))
+        changes += nft.add_chain(
+            nft.INET, table, "early", early, nft.hook("filter", _NF_INET_PRE_ROUTING, _BEFORE_NAT_PRIORITY)
+        )
     return changes + _reset_chain(table, config.reset_unknown)
 
 
 def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
     """Return the changes that reset the connections which a previous holder of `addresses` has translated.
 
-    Connection tracking takes their next segment for a new connection, and kube-proxy may send that to a Pod on the dead
-    node, so the client would wait for ever. The rule sees only forwarded packets after destination NAT. So it spares
-    direct server return, IPVS, and the sockets of this machine.
+    Connection tracking treats their next segment as a new connection, and kube-proxy may send it to a Pod on the dead
+    node, so the client would wait forever. The rule sees only forwarded packets after destination NAT. So it does not
+    affect direct server return, IPVS, or the sockets of this machine.
     """
-    changes, rules = list["Change"](), list[bytes]()
-    mask, zero = nft.nested(4, attribute(1, _SYN)), nft.nested(5, attribute(1, b"\0"))
+    changes = list["Change"]()
+    rules = list[bytes]()
+    mask = nft.nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, _SYN))
+    zero = nft.nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, b"\0"))
     lacks_syn = nft.meta_is(nft.META_L4PROTO, _TCP) + nft.load(nft.TRANSPORT, _TCP_FLAGS, 1)
-    lacks_syn += nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, 1), mask, zero)
+    lacks_syn += nft.expression(
+        "bitwise",
+        nft.number(uapi.NFTA_BITWISE_SREG, uapi.NFT_REG_1),
+        nft.number(uapi.NFTA_BITWISE_DREG, uapi.NFT_REG_1),
+        nft.number(uapi.NFTA_BITWISE_LEN, 1),
+        mask,
+        zero,
+    )
     lacks_syn += nft.equals(b"\0")
     for version, family in FAMILIES.items():
         if listed := sorted({it.packed for it in addresses if it.version == version}):
@@ -134,16 +162,17 @@ def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
             rules.append(
                 to.is_new() + to.is_translated() + lacks_syn + is_listed + _is_alive() + to.reject(is_tcp=True)
             )
-    hooked = nft.hook("filter", _FORWARD, _RESET_PRIORITY)
+    hooked = nft.hook("filter", _NF_INET_FORWARD, _RESET_PRIORITY)
     return changes and changes + nft.add_chain(nft.INET, table, "resets", rules, hooked)
 
 
 def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> list[Change]:
-    """Return the changes that drop ARP requests on other devices; addresses with the same devices share a set."""
+    """Return the changes that drop ARP requests on other interfaces; addresses with the same interfaces share a set."""
     by_devices: dict[tuple[str, ...], list[bytes]] = {}
     for address, names in devices.items():
         by_devices.setdefault(names, []).append(address.packed)
-    changes, rules = list["Change"](), [sets.ACCEPT_IN_A_COPY]
+    changes = list["Change"]()
+    rules = [sets.ACCEPT_IN_A_COPY]
     for number, (names, addresses) in enumerate(by_devices.items()):
         changes += _set(table, f"addresses{number}", FAMILIES[4].kind, 4, addresses, family=nft.ARP)
         asks = nft.load(nft.NETWORK, _ARP_OPERATION, 2) + nft.equals(_ARP_REQUEST)
@@ -152,7 +181,7 @@ def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> li
             is_named = nft.meta_is(_META_IIFNAME, name.encode().ljust(DEVICE_NAME_BYTES, b"\0"))
             rules.append(asks + is_named + nft.verdict(nft.ACCEPT))
         rules.append(asks + nft.verdict(nft.DROP))
-    return changes and changes + nft.add_chain(nft.ARP, table, "input", rules, nft.hook("filter", _ARP_INPUT, 0))
+    return changes and changes + nft.add_chain(nft.ARP, table, "input", rules, nft.hook("filter", _NF_ARP_IN, 0))
 
 
 def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
@@ -162,27 +191,51 @@ def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
         yield _goes_to(network) + nft.verdict(nft.RETURN)
     networks = [_goes_to(it) for it in rule.allowed] or [b""]
     ports = [_goes_to_port(*read_port(it)) for it in rule.ports] or [b""]
-    source = nft.expression("immediate", nft.number(1, 1), nft.nested(2, attribute(1, rule.address.packed)))
+    source = nft.expression(
+        "immediate",
+        nft.number(uapi.NFTA_IMMEDIATE_DREG, uapi.NFT_REG_1),
+        nft.nested(uapi.NFTA_IMMEDIATE_DATA, attribute(uapi.NFTA_DATA_VALUE, rule.address.packed)),
+    )
     protocol = FAMILIES[rule.address.version].protocol
-    source += nft.expression("nat", nft.number(1, 0), nft.number(2, protocol), nft.number(3, 1))
+    source += nft.expression(
+        "nat",
+        nft.number(uapi.NFTA_NAT_TYPE, uapi.NFT_NAT_SNAT),
+        nft.number(uapi.NFTA_NAT_FAMILY, protocol),
+        nft.number(uapi.NFTA_NAT_REG_ADDR_MIN, uapi.NFT_REG_1),
+    )
     yield from (network + port + source for network in networks for port in ports)
 
 
 def _is_from_this_host() -> bytes:
     """End the rule unless the source is a local address (`fib saddr type local`)."""
-    looked_up = nft.expression("fib", nft.number(1, 1), nft.number(2, 3), nft.number(3, 1))
-    return looked_up + nft.equals(struct.pack("=I", 2))
+    looked_up = nft.expression(
+        "fib",
+        nft.number(uapi.NFTA_FIB_DREG, uapi.NFT_REG_1),
+        nft.number(uapi.NFTA_FIB_RESULT, uapi.NFT_FIB_RESULT_ADDRTYPE),
+        nft.number(uapi.NFTA_FIB_FLAGS, uapi.NFTA_FIB_F_SADDR),
+    )
+    return looked_up + nft.equals(struct.pack("=I", uapi.RTN_LOCAL))
 
 
 def _comes_from(address: IPAddress) -> bytes:
-    version, family = address.version, FAMILIES[address.version]
+    version = address.version
+    family = FAMILIES[address.version]
     return to.is_ip(version) + nft.load(nft.NETWORK, family.source, family.size) + nft.equals(address.packed)
 
 
 def _goes_to(network: IPv4Network | IPv6Network) -> bytes:
-    version, size = network.version, FAMILIES[network.version].size
-    mask, zero = nft.nested(4, attribute(1, network.netmask.packed)), nft.nested(5, attribute(1, bytes(size)))
-    masked = nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, size), mask, zero)
+    version = network.version
+    size = FAMILIES[network.version].size
+    mask = nft.nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, network.netmask.packed))
+    zero = nft.nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, bytes(size)))
+    masked = nft.expression(
+        "bitwise",
+        nft.number(uapi.NFTA_BITWISE_SREG, uapi.NFT_REG_1),
+        nft.number(uapi.NFTA_BITWISE_DREG, uapi.NFT_REG_1),
+        nft.number(uapi.NFTA_BITWISE_LEN, size),
+        mask,
+        zero,
+    )
     loaded = nft.load(nft.NETWORK, FAMILIES[version].destination, size)
     return to.is_ip(version) + loaded + masked + nft.equals(network.network_address.packed)
 

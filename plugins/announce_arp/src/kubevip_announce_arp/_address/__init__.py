@@ -1,1 +1,1 @@
-"""The announcer "address": puts addresses on devices, takes them off, cleans up."""
+"""The announcer "address": adds virtual IPs to interfaces, removes them, and cleans up after a crash."""

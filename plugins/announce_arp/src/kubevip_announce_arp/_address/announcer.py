@@ -1,7 +1,7 @@
-"""The announcer "address": virtual IPs on devices, behind a fence, for as long as their tenure lasts.
+"""The announcer "address": virtual IPs on interfaces, behind a fence, for as long as their tenure lasts.
 
-This module decides *whether* an address may be raised: no other owner has it, on this machine or on the network. The
-reconciler raises it, keeps it and takes it off, and its states are explained there (`_upkeep/reconciler.py`).
+This module decides *whether* an address may be added: it must have no other owner, on this machine or on the network.
+The reconciler then adds, renews and removes it. `_upkeep/reconciler.py` explains the states of an address.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.order import AddressOrder
 from kubevip_announce_arp._address.parked import IPVS_DEVICE, ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
-from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
+from kubevip_announce_arp._config import UNFENCED_FAILOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
-from kubevip_announce_arp._upkeep.addresses import Place
+from kubevip_announce_arp._upkeep.addresses import Placement
 from kubevip_announce_arp._upkeep.held import Held, State
-from kubevip_announce_arp._upkeep.kernel import OVER, SHUT
+from kubevip_announce_arp._upkeep.kernel import Cause
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 
@@ -43,28 +43,28 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class _Prepared:
-    """A prepared address: its place, and the findings of its last batch."""
+    """An address that is prepared for a failover: its placement, and the result of its last batch."""
 
-    place: Place
+    place: Placement
     deferred_in: Tenure | None = None
-    """The tenure in which `raise_all` left the address out, so that the next call probes for it."""
+    """The tenure in which `raise_all` skipped the address. The next call in that tenure probes for it."""
     refusal: tuple[Tenure, AnnounceError] | None = None
-    """The network's answer in a tenure, until `announce` raises it."""
+    """The error from the probes in a tenure, kept until `announce` raises it."""
 
 
-#: A virtual IP that is to be put on a device in a tenure.
-_Raising = tuple["VirtualIP", "Tenure", "Device", _Prepared]
+#: A virtual IP that is to be put on an interface in a tenure.
+_Addition = tuple["VirtualIP", "Tenure", "Device", _Prepared]
 
 _logger = logging.getLogger("kubevip.address")
 
 _FIRST_PAUSE_SECONDS = 0.01
-_RAISE_SECONDS = 1.0  # how long to try to put an address up that came too late each time
+_ADD_SECONDS = 1.0  # how long to retry adding an address whose attempts keep being late
 _ASK_AGAIN_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
-_ADOPTION_SECONDS = 30.0  # an adopted address that is not held here goes after this time
+_ADOPTION_SECONDS = 30.0  # an adopted address is removed after this time, unless this node holds it
 
 
 class AddressAnnouncer:
-    """Puts virtual IPs on devices, once it has found them free.
+    """Assigns virtual IPs to interfaces, after checking that they are free.
 
     :param kernel: makes the changes, in a thread of its own.
     :param table: the name of the fence's tables; "" without a fence.
@@ -72,9 +72,10 @@ class AddressAnnouncer:
     :param renew_seconds: how often to renew the lifetime of addresses.
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
     :param find_instances: as in `LocalConflicts`.
-    :param silenced: addresses that a process before this one fenced, and that are still parked on this machine.
-    :param left: addresses that a process before this one had.
-    :param tells_clients: whether to list connections for the next holder, and to tickle those of the last one.
+    :param silenced: addresses that the previous process fenced, and that are still parked on this machine.
+    :param left: addresses that the previous process had.
+    :param tells_clients: whether to list connections for the next holder, and to notify the clients of the previous
+        holder (see `clients.py`).
     """
 
     def __init__(
@@ -92,7 +93,9 @@ class AddressAnnouncer:
         left: Collection[IPAddress] = (),
         tells_clients: bool = True,
     ) -> None:
-        self._devices, self._kernel, self._owned_addresses = devices, kernel, OwnedAddresses(host, table)
+        self._devices = devices
+        self._kernel = kernel
+        self._owned_addresses = OwnedAddresses(host, table)
         self._reconciler = AddressReconciler(
             devices=devices,
             kernel=kernel,
@@ -102,11 +105,13 @@ class AddressAnnouncer:
             renew_seconds=renew_seconds,
         )
         self._local_conflicts = LocalConflicts(devices, self._owned_addresses, find_instances)
-        self._parked = ParkedAddresses(devices, self._reconciler.guards, self._owned_addresses.owns)
+        self._parked = ParkedAddresses(devices, self._reconciler.fence_members, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
         self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
-        self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
+        self._conflict_probe = conflict_probe
+        self._adding = Lock(fast_acquire=True)
+        self._rng = host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
         self.lost = LostAddresses(devices, self.owns, left)
         self._clients = ClientList(
@@ -118,7 +123,7 @@ class AddressAnnouncer:
         self._is_stopping = False
 
     def status(self) -> Mapping[str, object]:
-        """Return the state of the fence, the addresses without a heard holder, and the size of others' lists."""
+        """Return the fence's state, the addresses with no known holder, and how many connections other nodes listed."""
         unheard = self._conflict_probe.unheard() if self._conflict_probe is not None else ()
         now = self._reconciler.fence
         fence = {"fence": str(now), "unfenced": now.problem, "late_renewals": now.late_renewals}
@@ -127,7 +132,7 @@ class AddressAnnouncer:
     @property
     def soonest_takeover_seconds(self) -> float:
         """How long after the last renewal no other node may take over; see `kubevip.abc.SupportsTakeover`."""
-        return UNFENCED_TAKEOVER_SECONDS if self._reconciler.fence.unfenced else 0.0
+        return UNFENCED_FAILOVER_SECONDS if self._reconciler.fence.unfenced else 0.0
 
     @property
     def max_start_seconds(self) -> float:
@@ -151,17 +156,17 @@ class AddressAnnouncer:
                 stop()
 
     async def relieve(self) -> None:
-        """Note that this node stops, so its addresses leave for good; see `kubevip.abc.SupportsRelief`."""
+        """Note that this node is stopping, so its addresses will not come back; see `kubevip.abc.SupportsRelief`."""
         self._is_stopping = True
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Return the addresses of a group that another member answers for; see `kubevip.abc.SupportsRequests`."""
         if verb != "look" or self._conflict_probe is None:
             raise AnnounceError(f"unknown request {verb!r}")
-        return await self._conflict_probe.look_for_holder(self._standby.working(str(args.get("group"))))
+        return await self._conflict_probe.poll_holders(self._standby.working(str(args.get("group"))))
 
     def owns(self, entry: AddressEvent) -> bool:
-        """Return whether this instance put an address where the kernel says that it is or was."""
+        """Return whether this instance added the address that a kernel event or listing describes."""
         return self._owned_addresses.owns(entry)
 
     @asynccontextmanager
@@ -170,31 +175,31 @@ class AddressAnnouncer:
         async with self._reconciler.paused_for_upgrade(seconds) as state:
             yield lambda: Handover(state=state)
 
-    def adopt(self, places: Collection[Place]) -> None:
-        """Go on with the addresses that the process before this one put up, and left as they are."""
+    def adopt(self, places: Collection[Placement]) -> None:
+        """Take over the addresses that the previous process left assigned in an upgrade."""
         self._reconciler.adopt(places)
         for place in places:
             if self._conflict_probe is not None:
                 self._conflict_probe.record_announcement(place.address)
 
-    async def take_off_unused(self, places: Collection[Place]) -> None:
-        """Take off the adopted addresses that are not held here after a while."""
+    async def remove_unused(self, places: Collection[Placement]) -> None:
+        """Wait a while, then remove the adopted addresses that this node does not hold."""
         await sleep(_ADOPTION_SECONDS)
-        self._reconciler.take_off(places)
+        self._reconciler.remove_adopted(places)
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
-        """Fence the address, and record that this instance is to own it, so that a takeover has less to do.
+        """Fence the address, and record that this instance is to own it, so that a failover has less to do.
 
-        An address that another program on this machine has is left alone. A prepared address is let go when another
-        program gets it. The yielded value says whether its device could carry it now.
+        An address that another program on this machine already has is refused. If another program gets the address
+        later, the body is cancelled. The yielded health says whether the interface could carry the address now.
 
-        :raises AnnounceError: when the address has no device or another owner, or the record cannot be written.
+        :raises AnnounceError: when the address has no interface or another owner, or the record cannot be written.
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
-        place = Place(address=vip.address, group=vip.group, index=device.ifindex, device=device.name)
-        async with self._local_conflicts.give_way(vip):
+        place = Placement(address=vip.address, group=vip.group, index=device.ifindex, device=device.name)
+        async with self._local_conflicts.cancel_on_conflict(vip):
             try:
                 await self._owned_addresses.record(place)
             except OSError as error:
@@ -202,11 +207,11 @@ class AddressAnnouncer:
             following = (
                 self._conflict_probe.following(vip, device) if self._conflict_probe is not None else nullcontext()
             )
-            guarding = self._reconciler.guards.guarding(place.guarded)
-            with following, self._parked.watching(vip.address), guarding as fenced:
+            fencing = self._reconciler.fence_members.fencing(place.fence_member)
+            with following, self._parked.watching(vip.address), fencing as fenced:
                 if self._local_conflicts.has_other_instances:  # one may have begun to fence it at the same time
                     await fenced.wait()
-                    await self._local_conflicts.refuse_of_instances(vip)
+                    await self._local_conflicts.refuse_if_in_other_instance(vip)
                 self._kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = _Prepared(place)
                 try:
@@ -218,27 +223,27 @@ class AddressAnnouncer:
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
-        """Hold the address on its device while the body runs; see `kubevip.abc.Announcer`.
+        """Hold the address on its interface while the body runs; see `kubevip.abc.Announcer`.
 
-        An address that `raise_all` left out is a batch of its own, and its failure is an error.
+        An address that `raise_all` skipped is added on its own, and a failure then raises an error.
 
-        :raises AnnounceError: when the address has no device, is there already, or has another owner.
+        :raises AnnounceError: when the address has no interface, is there already, or has another owner.
         """
-        held = self._reconciler.find_raising(vip.address)
+        held = self._reconciler.find_adding(vip.address)
         if held is None or held.tenure is not tenure:
             device = await self._devices.find(vip)
             vip = placed(vip, device)
-            self._local_conflicts.refuse_on_devices(vip)
-            await self._ask_network(vip, tenure, device, report)
+            self._local_conflicts.refuse_if_on_interface(vip)
+            await self._probe_network(vip, tenure, device, report)
             held = self._wanted(vip, tenure, device)
         was_entered = False
         try:
             if held.problem:
-                await self._raise_alone(held)
+                await self._add_alone(held)
             if self._conflict_probe is not None:
                 self._conflict_probe.record_announcement(vip.address)
             self._reconciler.enter(held, report)
-            self._clients.note_raised(vip.address, tenure)
+            self._clients.note_added(vip.address, tenure)
             was_entered = True
             yield
         finally:
@@ -251,16 +256,17 @@ class AddressAnnouncer:
                 self._log("withdrawn vip=%s address=%s device=%s", vip.name, vip.address, held.place.device)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Put up all addresses that are free; see `kubevip.abc.SupportsBatches`.
+        """Add all addresses that are free; see `kubevip.abc.SupportsBatches`.
 
         Addresses that need probes are left out the first time.
         """
-        free, to_ask = list[_Raising](), list[_Raising]()
+        free = list[_Addition]()
+        to_ask = list[_Addition]()
         for vip, tenure in led:
             prepared = self._prepared.get(vip.address)
             if prepared is None or (device := self._devices.device(prepared.place.index)) is None or device.trouble:
                 continue
-            if self._conflict_probe is None or not self._conflict_probe.has_to_ask(vip, tenure, device):
+            if self._conflict_probe is None or not self._conflict_probe.needs_probe(vip, tenure, device):
                 free.append((vip, tenure, device, prepared))
             elif prepared.deferred_in is not tenure:
                 prepared.deferred_in = tenure
@@ -275,40 +281,44 @@ class AddressAnnouncer:
                     free.append((vip, tenure, device, prepared))
         raised: set[str] = set()
         while free:
-            async with self._raising:
-                some, free = free[:BATCH], free[BATCH:]
-                raised.update(await self._raise_free(some))
-            if to_ask and self._conflict_probe is not None:  # or a lease that lapses now would cause new probes
+            async with self._adding:
+                some = free[:BATCH]
+                free = free[BATCH:]
+                raised.update(await self._add_free(some))
+            if to_ask and self._conflict_probe is not None:  # otherwise a lapse of the lease now would cause new probes
                 for address in [vip.address for vip, *_ in some if vip.name in raised]:
                     self._conflict_probe.record_announcement(address)
         return raised
 
-    async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
-        """Put up the addresses that are still wanted, and that no other program on this machine has."""
+    async def _add_free(self, free: Sequence[_Addition]) -> Collection[str]:
+        """Add the addresses that are still wanted, and that no other program on this machine has."""
         batch = [
             self._wanted(vip, tenure, device, prepared.place)
             for vip, tenure, device, prepared in free
             if self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
-        await self._reconciler.raise_batch(batch)
+        await self._reconciler.add_batch(batch)
         for held in batch:
             if held.problem:
                 self._reconciler.abandon(held.vip)
             else:
-                self._clients.note_raised(held.vip.address, held.tenure)
+                self._clients.note_added(held.vip.address, held.tenure)
         return [held.vip.name for held in batch if not held.problem]
 
-    async def _raise_alone(self, held: Held) -> None:
-        """Raise a batch of one address; again, for a while, when it came too late and this node leads on.
+    async def _add_alone(self, held: Held) -> None:
+        """Add one address. If the attempt was late and this node still holds the group, retry for a while.
 
         Being late does not make this node unfit: a busy machine is late once, and in time at the next renewal.
 
-        :raises AnnounceError: when it is not up, unless its link is down: then it is held, and put up later.
+        :raises AnnounceError: when the address could not be added. If only its link is down, the address is held
+            instead, and added when the link is up.
         """
-        vip, tenure, give_up_at = held.vip, held.tenure, current_time() + _RAISE_SECONDS
+        vip = held.vip
+        tenure = held.tenure
+        give_up_at = current_time() + _ADD_SECONDS
         while True:
-            await self._reconciler.raise_batch([held])
-            is_late = held.problem in (OVER, SHUT) and held.state is State.RAISING
+            await self._reconciler.add_batch([held])
+            is_late = held.problem is not None and held.problem.cause is Cause.LATE and held.state is State.ADDING
             if not is_late or current_time() >= give_up_at or tenure.remaining_seconds <= 0:
                 break
             await sleep(_FIRST_PAUSE_SECONDS)
@@ -316,16 +326,16 @@ class AddressAnnouncer:
             raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
         self._log("raised vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group)
 
-    def _wanted(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Place | None = None) -> Held:
-        """Return an address as the reconciler takes it.
+    def _wanted(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Placement | None = None) -> Held:
+        """Return a new `Held` for the reconciler.
 
-        :param place: made ahead of the takeover; used if it is still right.
+        :param place: the placement that `prepare` computed; it is reused if it is still correct.
         """
-        subnet = vip.subnet  # it needs a route, unless the device is in that subnet by itself
+        subnet = vip.subnet  # it needs a route, unless the interface already has an address in that subnet
         if subnet is not None and self._devices.machine().has_subnet_for(vip.address, device.name):
             subnet = None
         if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
-            place = Place(
+            place = Placement(
                 address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
             )
         return Held(vip, tenure, place)
@@ -333,23 +343,24 @@ class AddressAnnouncer:
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Close the fence for all these tenures; see `kubevip.abc.SupportsBatches`.
 
-        The addresses stay until `announce` is left for each, so that connections to them can still be reset. Without a
-        fence they are taken off now.
+        The addresses stay assigned until each task leaves `announce`, so that their connections can still be reset.
+        Without a fence they are removed now.
         """
-        given = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}  # any other may come back
+        given = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}  # an expired one may come back
         leaving = self._reconciler.list_held(given) if given else ()
         is_silent = await self._reconciler.silence(tenures)
         self.lost.leaving.extend(leaving)
         return is_silent
 
-    async def _ask_network(
+    async def _probe_network(
         self, vip: VirtualIP, tenure: Tenure, device: Device, report: Callable[[Health], None]
     ) -> None:
-        """Return when no other machine has the address; a tenure that `needs_probes` waits for that.
+        """Return once no other machine answers for the address.
 
-        Any other tenure is refused once, so that the core reports the failure, and waits at its next try.
+        A tenure that `needs_probes` waits for that at once. Any other tenure first gets an error, so that the core
+        reports the failure, and waits only at its next attempt.
 
-        :raises AnnounceError: when the network cannot be asked, or refuses the address in any other tenure.
+        :raises AnnounceError: when probes cannot be sent, or at that first refusal.
         """
         in_use = self._conflict_probe.in_use if self._conflict_probe is not None else None
         if in_use is not None and (reason := in_use.why_refused(vip.address, tenure)):
@@ -357,17 +368,16 @@ class AddressAnnouncer:
             await in_use.wait_until_free(vip, tenure, device)
             report(Health())
             return
-        pauses, is_reported = Backoff(_FIRST_PAUSE_SECONDS, _ASK_AGAIN_SECONDS), False
+        pauses = Backoff(_FIRST_PAUSE_SECONDS, _ASK_AGAIN_SECONDS)
+        is_reported = False
         while refusal := await self._refusal(vip, tenure, device):
             if not (tenure.needs_probes and isinstance(refusal, AddressInUse)):
                 if in_use is not None and isinstance(refusal, AddressInUse):
                     in_use.note(vip.address, tenure, refusal)
                 raise refusal
             if not is_reported and pauses.next_seconds >= _ASK_AGAIN_SECONDS:  # a preempted holder has let go by now
-                is_reported, reason = (
-                    True,
-                    f"{refusal}. If that is a peer: a firewall or its settings keep it from this election",
-                )
+                is_reported = True
+                reason = f"{refusal}. If that is a peer: a firewall or its settings keep it from this election"
                 _logger.warning("%s", reason)
                 report(Health(level=Level.FAILED, reason=reason, is_in_use=True))
             await sleep(pauses.next(self._rng.random()))
@@ -375,9 +385,10 @@ class AddressAnnouncer:
             report(Health())
 
     async def _refusal(self, vip: VirtualIP, tenure: Tenure, device: Device) -> AnnounceError | None:
-        """Return why the network does not let this node have an address; None: it is free."""
+        """Probe for an address. Return why this node cannot have it, or None if it is free."""
         if (prepared := self._prepared.get(vip.address)) is not None and prepared.refusal is not None:
-            (asked_in, refusal), prepared.refusal = prepared.refusal, None
+            asked_in, refusal = prepared.refusal
+            prepared.refusal = None
             if asked_in is tenure:
                 return refusal
         if self._conflict_probe is None:
@@ -388,11 +399,11 @@ class AddressAnnouncer:
         _logger.log(logging.DEBUG if len(self._prepared) > FEW else logging.INFO, message, *arguments)
 
     def _is_free(self, vip: VirtualIP) -> bool:
-        """Return whether an address is neither held nor on a device of this machine."""
+        """Return whether an address is neither held nor on an interface of this machine."""
         if self._reconciler.holds(vip.address):
             return False
         try:
-            self._local_conflicts.refuse_on_devices(vip)
+            self._local_conflicts.refuse_if_on_interface(vip)
         except AnnounceError:
             return False
         return True

@@ -1,8 +1,9 @@
-"""Tells the clients of an address's last holder that their connections are gone, even if that holder has died.
+"""Notifies the clients of an address's previous holder that their connections are gone, even if that holder died.
 
-A holder lists the connections to its addresses again and again, and its election copies the list to the nodes that
-could follow it (`kubevip.Notes`). The next holder tickles each listed client (`kubevip_netfilter.segments`). An old
-list does no harm, because a living connection ignores a tickle. So a takeover never waits for the list.
+A holder periodically lists the connections to its addresses. Its election copies the list to the nodes that could take
+over (`kubevip.Notes`). The next holder sends each listed client a TCP "tickle", which leads to a reset of a dead
+connection (`kubevip_netfilter.segments`). An outdated list is harmless, because a live connection ignores a tickle. So
+a failover never waits for the list.
 """
 
 from __future__ import annotations
@@ -27,17 +28,18 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("kubevip.address")
 
 TOPIC = "connections"
-#: How often a holder lists its connections. With many, the pause is so many times as long as a list takes: together
-#: with sending it, that stays below 2 % of a processor.
-LIST_SECONDS, LIST_PAUSE = 1.0, 70
-#: The last list of an address that has left stays for so long, since the next holder may have to probe first.
+#: How often a holder lists its connections. The pause is at least LIST_PAUSE times as long as the last listing took.
+#: That keeps listing and sending below 2 % of a CPU.
+LIST_SECONDS = 1.0
+LIST_PAUSE = 70
+#: How long to keep the last list of an address that has moved, because the next holder may have to probe first.
 LINGER_SECONDS = 10.0
-#: The first tickles wait for the announcement, and leave the processors to the first new clients.
+#: The delay of the first tickles. It lets the announcement go first, and leaves the CPUs to the first new clients.
 FIRST_SECONDS = 0.1
 
 
 class ClientList:
-    """Writes the list of this node's connections, and tickles those in the lists of others.
+    """Publishes the list of this node's connections, and tickles the clients that other nodes have listed.
 
     :param held: returns the addresses that are up here.
     :param has_ipvs: returns whether kube-proxy may serve addresses by IPVS.
@@ -51,41 +53,50 @@ class ClientList:
         has_ipvs: Callable[[], bool],
         has_parked: Callable[[], bool],
     ) -> None:
-        self._notes, self._held, self._has_ipvs, self._has_parked = notes, held, has_ipvs, has_parked
-        self._raised: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
-        self._told: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
-        self._has_raised, self._limiter = Event(), CapacityLimiter(1)
+        self._notes = notes
+        self._held = held
+        self._has_ipvs = has_ipvs
+        self._has_parked = has_parked
+        self._added: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
+        self._tickled: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
+        self._has_added = Event()
+        self._limiter = CapacityLimiter(1)
 
     def count_heard(self) -> int:
         """Return how many connections other nodes have listed."""
         return sum(len(topics.get(TOPIC, ())) for topics in self._notes.heard.values())
 
-    def note_raised(self, address: IPAddress, tenure: Tenure) -> None:
-        """Tickle the listed clients of an address soon, once for each tenure. Cheap: a takeover calls it."""
+    def note_added(self, address: IPAddress, tenure: Tenure) -> None:
+        """Tickle the listed clients of an address soon, once for each tenure. Cheap: a failover calls it."""
         if self._notes.heard:
-            self._raised.append((address, tenure))
-            self._has_raised.set()
+            self._added.append((address, tenure))
+            self._has_added.set()
 
     async def run(self) -> None:
         """List and tickle, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._keep_listing)
             while True:
-                await self._has_raised.wait()
+                await self._has_added.wait()
                 await sleep(FIRST_SECONDS)
-                noted, self._raised, self._has_raised = self._raised, [], Event()
-                raised = {it.packed: tenure for it, tenure in noted if it.packed not in self._told.get(tenure, ())}
+                noted = self._added
+                self._added = []
+                self._has_added = Event()
+                raised = {it.packed: tenure for it, tenure in noted if it.packed not in self._tickled.get(tenure, ())}
                 for address, tenure in raised.items():
-                    self._told.setdefault(tenure, set()).add(address)
+                    self._tickled.setdefault(tenure, set()).add(address)
                 if raised:
                     tg.start_soon(self._tell, raised)
 
     async def _keep_listing(self) -> None:
-        limiter, took, listed = CapacityLimiter(1), 0.0, frozenset[bytes]()
+        limiter = CapacityLimiter(1)
+        took = 0.0
+        listed = frozenset[bytes]()
         held_at: dict[bytes, float] = {}
         while True:
             await sleep(max(LIST_SECONDS, LIST_PAUSE * took))
-            now, held = current_time(), {it.packed for it in self._held()} if self._notes.carriers else set[bytes]()
+            now = current_time()
+            held = {it.packed for it in self._held()} if self._notes.carriers else set[bytes]()
             held_at = {it: at for it, at in held_at.items() if now - at < LINGER_SECONDS} | dict.fromkeys(held, now)
             if held or listed:
                 work = partial(_list, held, listed, held_at.keys() - held, has_ipvs=self._has_ipvs())
@@ -100,20 +111,21 @@ class ClientList:
         offset = current_time() - time.monotonic()
         for pause in (0.0, *REPEAT_SECONDS):
             await sleep(pause)
-            # Most clients answer the first kind. A lenient tracker would take the second for the end of a living one.
+            # Most clients answer the first kind. Lenient connection tracking would treat the second kind as the end of
+            # a live connection.
             kinds = FOR_CLIENTS if pause and not self._has_parked() else FOR_CLIENTS[:1]
             due = (it for it in listed if raised[split_ends(it)[0]].valid_until > time.monotonic() + offset)
             try:
                 await in_background(partial(tickle, due, kinds), self._limiter)
             except OSError as error:
-                _logger.warning("clients are not told: %s (this process needs CAP_NET_RAW)", error.strerror)
+                _logger.warning("clients cannot be notified: %s (this process needs CAP_NET_RAW)", error.strerror)
                 return
 
 
 def _list(
     held: Collection[bytes], before: Iterable[bytes], lingering: Collection[bytes], *, has_ipvs: bool
 ) -> tuple[frozenset[bytes], float]:
-    """Return the new list, and the seconds of processor that it took."""
+    """Return the new list, and the CPU time that listing took, in seconds."""
     began = time.thread_time()
     kept = _select(before, lingering) if lingering else []
     listed = list_connections(held, Notes.MOST_RECORDS - len(kept), has_ipvs=has_ipvs) if held else frozenset[bytes]()
@@ -121,5 +133,5 @@ def _list(
 
 
 def _select(connections: Iterable[bytes], addresses: Collection[bytes]) -> list[bytes]:
-    """Return the connections to `addresses`, and no record of another shape."""
+    """Return the connections to `addresses`. Records of an unknown size are ignored."""
     return [it for it in connections if len(it) in (12, 36) and split_ends(it)[0] in addresses]

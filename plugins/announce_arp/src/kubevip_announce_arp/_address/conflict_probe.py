@@ -1,20 +1,21 @@
-"""Asks the network whether a machine has an address, before this node claims it (RFC 5227 2.1).
+"""Checks by ARP or NDP probes whether another machine has an address, before this node claims it (RFC 5227 2.1).
 
-The answer takes time, which an ordinary takeover does not have. So a node that stands by learns the holder of the
-address beforehand, from the marks of announcements:
+Waiting for answers would slow down every failover. So a standby node learns in advance who holds the address, from the
+marks that kubevip adds to its announcements (`_arp/marks.py`):
 
-| who announced it last | before the claim |
+| who announced the address last | probes before the claim |
 |---|---|
-| this node, or a member that elects with it | nothing is asked |
-| perhaps a member: it was one before this process began, or its mark names the group alone | two quick probes |
+| this node, or another member of its election | none |
+| possibly a member: known from before this process started, or the mark names only the group | two quick probes |
 | another cluster, after a member did | two quick probes |
-| nobody, or never a member | all probes that are configured |
+| nobody, or never a member | all configured probes |
 
-A tenure that `needs_probes` has the two quick probes, whoever announced the address last. The exception is a tenure
-that `is_vacant`: if another member announced the address last, that member has silenced it, and nothing is asked.
+A tenure that `needs_probes` sends the two quick probes, whoever announced the address last. The exception is a tenure
+that `is_vacant`: if another member announced the address last, that member has released it, and no probe is sent.
 
-A node that begins to stand by sends one probe with its mark, and a holder that runs kubevip announces the address
-again. The election's leader and term prove nothing: the former leader may have been refused the address.
+When a node goes on standby for an address, it sends one probe with its mark. A holder that runs kubevip answers by
+announcing the address again. The election's leader and term prove nothing, because the previous leader may have found
+the address in use.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from kubevip_announce_arp._address.in_use import AddressesInUse
 from kubevip_announce_arp._address.probes import Probe, ask
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
-from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, PER_TURN
+from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, CHUNK_SIZE
 from kubevip_announce_arp._upkeep import records
 from kubevip_netfilter.frames import probe
 
@@ -50,44 +51,51 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("kubevip.address")
 
 _RATE_HZ = 20_000  # of probes, when many addresses are claimed at once
-#: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
-#: after some probes, since the holder announces an address for each.
-_STANDBY_DELAY_SECONDS, _STANDBY_PAUSE_SECONDS = 0.5, 0.01
-#: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
+#: A standby node delays its probes, because the holder may announce the address anyway. It also pauses after a few
+#: probes, because the holder answers each one with an announcement.
+_STANDBY_DELAY_SECONDS = 0.5
+_STANDBY_PAUSE_SECONDS = 0.01
+#: The longer pause that applies until a holder is known. When all nodes start together, all are busy and none holds.
 _UNHEARD_SECONDS = 0.2
 #: The record is written whole. After a write, the next one waits this long for each address in the record.
 _RECORD_PAUSE_SECONDS = 0.001
 #: The probes for an address that a member has most likely announced. Its holder answers within a millisecond.
-_QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
-#: How long `look_for_holder` waits for the answers.
+_QUICK_PROBES = 2
+_QUICK_SECONDS = 0.04
+#: How long `poll_holders` waits for the answers.
 _POLL_SECONDS = 0.2
 
 
 class ConflictProbe:
-    """Knows which addresses were announced before, and asks for others. In the event-loop thread only.
+    """Remembers which addresses were announced before, and probes for the rest. In the event-loop thread only.
 
     :param tasks: the instance's task group, which reads the sockets.
     :param recorded: the addresses that were announced at some time, as the record has them.
     """
 
     def __init__(self, config: AddressConfig, host: Host, tasks: TaskGroup, recorded: frozenset[str]) -> None:
-        self._count, self._wait_seconds = config.probes, float(config.probe_interval)
+        self._count = config.probes
+        self._wait_seconds = float(config.probe_interval)
         self._quick_pauses = [min(self._wait_seconds, _QUICK_SECONDS)] * _QUICK_PROBES
-        self._host, self._marks = host, Marks(host)
-        self._announced = set(recorded)  # at some time, perhaps by a member
-        self._certain: set[IPAddress] = set()  # a member announced them last; none at the start
+        self._host = host
+        self._marks = Marks(host)
+        self._announced = set(recorded)  # announced at some time, possibly by a member
+        self._certain: set[IPAddress] = set()  # last announced by a member; empty at startup
         self._segments = Segments(
             tasks, lambda device: Segment(device, _RATE_HZ, self._on_claim, host.keep_open, with_marked=True)
         )
         self._followed: dict[IPAddress, Counter[str]] = {}  # the groups that this node stands by for
-        self._holders: dict[str, Sender] = {}  # by group: a member was heard, or perhaps one
+        self._holders: dict[str, Sender] = {}  # by group: whether its holder is certainly or possibly a member
         self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
         self._to_ask: dict[IPAddress, tuple[str, Device]] = {}
         self._asked: dict[IPAddress, Probe] = {}
         self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
         self._listeners: list[Callable[[Claim], None]] = []
-        self._changed, self._has_probes, self._limiter = Event(), Event(), CapacityLimiter(1)
-        self._is_recorded, self._sending = True, Lock(fast_acquire=True)
+        self._changed = Event()
+        self._has_probes = Event()
+        self._limiter = CapacityLimiter(1)
+        self._is_recorded = True
+        self._sending = Lock(fast_acquire=True)
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
 
@@ -114,7 +122,7 @@ class ConflictProbe:
                 _logger.debug("device=%s: no raw socket: %s", device.name, error)
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
-            if vip.group in self._holders or len(self._standing_by[vip.group]) <= PER_TURN:
+            if vip.group in self._holders or len(self._standing_by[vip.group]) <= CHUNK_SIZE:
                 self._queue_probes(vip.group, (vip.address,))
         try:
             yield
@@ -129,9 +137,9 @@ class ConflictProbe:
                 self._announced_by.pop(vip.address, None)
 
     def unheard(self) -> tuple[str, ...]:
-        """Return the addresses without a holder, although a member holds others of their group.
+        """Return the addresses that no member has announced, although a member holds other addresses of their group.
 
-        This happens to an address that is new in this node's file and missing in the holder's.
+        This happens to an address that is in this node's configuration, but not yet in the holder's.
         """
         return tuple(
             str(address)
@@ -139,7 +147,7 @@ class ConflictProbe:
             if address not in self._certain and Sender.MEMBER in map(self._holders.get, groups)
         )
 
-    def has_to_ask(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
+    def needs_probe(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
         """Return whether `ask` would probe for an address."""
         if tenure.needs_probes:
             is_certain = vip.address in self._announced_by and tenure.is_vacant
@@ -148,19 +156,21 @@ class ConflictProbe:
         return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
-        """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
+        """Probe for these addresses, unless a member announced them last. Return an error for each refused address.
 
-        For any number of addresses it takes (probes + 1) x probeInterval where no member ever announced one, and less
-        than a tenth of a second where one may have.
+        The duration does not depend on the number of addresses. It is (probes + 1) x probeInterval if no member ever
+        announced an address, and less than 0.1 s if a member may have.
         """
-        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, tenure, device)]
+        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.needs_probe(vip, tenure, device)]
         if not wanted:
             return {}
-        new, known = list[Probe](), list[Probe]()
+        new = list[Probe]()
+        known = list[Probe]()
         async for vip, tenure, device in in_turns(wanted, BATCH):
             frame = probe(vip.address, device.hardware_address)
             is_known = tenure.needs_probes or str(vip.address) in self._announced
-            (known if is_known else new).append(Probe(vip, tenure, device, frame))
+            probes = known if is_known else new
+            probes.append(Probe(vip, tenure, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
         asked = {each.vip.address: each for each in (*new, *known)}
         self._asked |= asked
@@ -179,7 +189,7 @@ class ConflictProbe:
             _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
 
-    async def look_for_holder(self, wanted: Sequence[tuple[VirtualIP, Device]]) -> dict[str, bool]:
+    async def poll_holders(self, wanted: Sequence[tuple[VirtualIP, Device]]) -> dict[str, bool]:
         """Ask the network once for each address; return, by name, whether a member answered for it.
 
         A member is the machine whose marked announcement was heard last. Without the announcer `arp` there are no
@@ -247,14 +257,16 @@ class ConflictProbe:
                     self._segments.opened(device).send(address, frame)
                 except OSError as error:  # then the claim takes longer
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
-                if (asked := asked + 1) % ASKED_AT_ONCE == 0:
+                asked += 1
+                if asked % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._to_ask else _UNHEARD_SECONDS)
             self._has_probes = Event()
 
     async def _record(self) -> None:
         if self._is_recorded:
             return
-        self._changed, self._is_recorded = Event(), True
+        self._changed = Event()
+        self._is_recorded = True
         try:
             known = frozenset(self._announced)
             await to_thread.run_sync(records.write_announced, self._host.state_dir, known, limiter=self._limiter)
@@ -262,7 +274,7 @@ class ConflictProbe:
             _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
 
     def _on_claim(self, claim: Claim) -> None:
-        if claim.is_probe and claim.marks:  # of a node that stands by
+        if claim.is_probe and claim.marks:  # from a standby node
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()
         senders = {group: self._marks.sender(group, claim.marks) for group in groups}
@@ -271,7 +283,7 @@ class ConflictProbe:
         for hear in self._listeners:
             hear(claim)
         asked = self._asked.get(claim.address)
-        # This node leads the group, so no other member has the address: a member's claim must have been delayed.
+        # This node holds the group, so no other member has the address. A member's claim must be a delayed frame.
         if asked is not None and Sender.MEMBER not in senders.values():
             asked.answer(claim)
         if claim.is_probe or not senders:
@@ -297,7 +309,10 @@ class ConflictProbe:
             self._announced.add(text)
             self._is_recorded = False
             self._changed.set()
-        (self._certain.add if is_certain else self._certain.discard)(address)
+        if is_certain:
+            self._certain.add(address)
+        else:
+            self._certain.discard(address)
 
 
 def _named(vips: Sequence[VirtualIP]) -> str:

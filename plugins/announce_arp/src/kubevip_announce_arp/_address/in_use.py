@@ -1,7 +1,7 @@
 """Waits for addresses that another machine answers for, such as the load balancer that kubevip replaces.
 
-That machine may stop at any time, and the address is silent from then on. So the probes never slow down, unlike those
-of RFC 5227 2.1.1. All waiting addresses share one round of probes.
+That machine may stop at any time, and the address is unreachable from then on. So the probes never slow down, unlike
+those of RFC 5227 2.1.1. All waiting addresses share one round of probes.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Waiter:
 
 
 class AddressesInUse:
-    """Knows which addresses were in use in each tenure, and probes for those that are waited for.
+    """Remembers which addresses were in use in each tenure, and keeps probing for those that a task waits for.
 
     :param ask: probes for addresses, and returns why some are refused.
     """
@@ -48,11 +48,11 @@ class AddressesInUse:
         self._has_waiters = Latest(False)
 
     def note(self, address: IPAddress, tenure: Tenure, refusal: AddressInUse) -> None:
-        """Note that the network has refused an address."""
+        """Record that another machine answered for an address."""
         self._refusals.setdefault(tenure, {})[address] = str(refusal)
 
     def why_refused(self, address: IPAddress, tenure: Tenure) -> str:
-        """Return why the network has refused an address in this tenure; "" if it has not."""
+        """Return the error of an address that was found in use in this tenure; "" if it was not."""
         return self._refusals.get(tenure, {}).get(address, "")
 
     async def wait_until_free(self, vip: VirtualIP, tenure: Tenure, device: Device) -> None:
@@ -75,10 +75,13 @@ class AddressesInUse:
         """Probe for the waiting addresses, until cancelled."""
         while True:
             await self._has_waiters.wait_until(bool)
-            began, waiters = current_time(), list(self._waiters)
+            began = current_time()
+            waiters = list(self._waiters)
             refusals = await self._ask(it.wanted for it in waiters)
             for waiter in waiters:
-                if not isinstance(refusal := refusals.get(waiter.wanted[0].address), AddressInUse):
+                vip, _, _ = waiter.wanted
+                refusal = refusals.get(vip.address)
+                if not isinstance(refusal, AddressInUse):
                     waiter.refusal = refusal
                     waiter.answered.set()
             await sleep_until(began + ROUND_SECONDS)

@@ -29,7 +29,7 @@ from kubevip_announce_arp._fence.tables import FAMILIES, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep import records, will
-from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
+from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
 from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
@@ -51,9 +51,9 @@ _UNSUPPORTED = (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, err
 
 @asynccontextmanager
 async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[AddressAnnouncer]:
-    """Open the announcer: this instance's leftovers are gone and its fence is there, closed, when the body begins.
+    """Open the announcer. Before the body runs, remove this instance's leftovers, and install its fence, closed.
 
-    When it ends, no address and no table of the instance is left.
+    When the body ends, remove all addresses and tables of the instance.
 
     :raises AnnounceError: where addresses cannot be managed, a fence is required and there is none, or the instance
         runs already in this network namespace.
@@ -61,7 +61,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
     devices = Devices()
     with lock_instance(host.instance) as lock, closing(devices), AddressSocket() as addresses:
         before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
-        adopted = [Place.described(it) for key in PLACES_KEYS.values() for it in before.get(key, ())]
+        adopted = [Placement.described(it) for key in PLACES_KEYS.values() for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
         await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
@@ -72,13 +72,16 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         kept_open = [host.keep_open(descriptor) for descriptor in (fence.descriptors() if fence is not None else ())]
         try:
             if adopted and (fence is None or fence.installs):  # new tables know nothing of these addresses
-                adopted, kept = list[Place](), frozenset[records.Ownership]()
+                adopted = list[Placement]()
+                kept = frozenset[records.Ownership]()
                 await to_thread.run_sync(remove_leftovers, host.state_dir, addresses)
             if reason:
-                lifetime, renew = UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS
+                lifetime = UNFENCED_LIFETIME_SECONDS
+                renew = UNFENCED_RENEW_SECONDS
                 _logger.warning("unfenced: %s; a process that hangs keeps its addresses for some seconds", reason)
             else:
-                lifetime, renew = int(config.lifetime), float(config.renew)
+                lifetime = int(config.lifetime)
+                renew = float(config.renew)
             kernel = Kernel(addresses, fence, lifetime, host.state_dir)
             table = "" if fence is None else table_name(host.instance)
             host.will(will.ORDER, will.FUNCTION, will.make(table, {}))
@@ -102,14 +105,14 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                     )
                     lost = announcer.lost
                     tg.start_soon(lost.run)
-                    tg.start_soon(_answer_callers, lock)
+                    tg.start_soon(_accept_lock_queries, lock)
                     tg.start_soon(devices.run)
                     tg.start_soon(announcer.run)
                     if conflict_probe is not None:
                         tg.start_soon(conflict_probe.run)
                     if adopted:
                         announcer.adopt(adopted)
-                        tg.start_soon(announcer.take_off_unused, adopted)
+                        tg.start_soon(announcer.remove_unused, adopted)
                     yield announcer
                     tg.cancel_scope.cancel()
             finally:
@@ -118,14 +121,14 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                 if lost is not None:
                     await lost.end_all()
         finally:
-            for let_go in kept_open:
-                let_go()
+            for release in kept_open:
+                release()
             if fence is not None:
                 fence.close_sockets()
 
 
 async def _clear(kernel: Kernel, host: Host) -> None:
-    """Remove the instance's addresses and fence, and then its last will."""
+    """Remove the instance's addresses and fence, and then its cleanup action."""
     problems = await to_thread.run_sync(kernel.clear)
     for problem in problems:
         _logger.error("not removed: %s", problem)
@@ -148,9 +151,9 @@ def open_fence(
     parked: Iterable[IPAddress] = (),
     before: Mapping[str, object] | None = None,
 ) -> tuple[Fence | None, str]:
-    """Put the fence of an instance in place and try it; return it, or None and why there is none.
+    """Install and test the fence of an instance. Return the fence and "", or None and the reason why there is none.
 
-    A fence that does not stop ARP comes with a reason, too.
+    A reduced fence, which does not block ARP, is also returned with a reason.
 
     :param parked: see `Fence.inherit`.
     :param before: the previous process's description of the fence that it left open; None: it left none.
@@ -161,7 +164,7 @@ def open_fence(
             _remove_tables(table_name(instance))
         return None, "switched off by the configuration"
     if find_missing(CAP_NET_RAW):
-        return _unfenced("no right to send its packets on lo (CAP_NET_RAW)", policy)
+        return _unfenced("no permission to send its packets on lo (CAP_NET_RAW)", policy)
     if before is not None and (adopted := _adopt_fence(instance, before)) is not None:
         return adopted, ""
     keys = [key_of(address) for address in parked]
@@ -176,7 +179,7 @@ def open_fence(
 
 
 def _open_inet_fence(instance: str, policy: FencePolicy, parked: Sequence[bytes]) -> tuple[Fence | None, str]:
-    """Name the option that the kernel lacks; if it is only the family `arp`, return the rest of the fence with it."""
+    """Find the option that the kernel lacks. If it is only the family `arp`, install a reduced fence."""
     try:
         option = find_missing_option()
         reason = f"the kernel lacks {option}" if option else "the kernel's nf_tables is too old: Linux 5.4 is needed"
@@ -190,7 +193,7 @@ def _open_inet_fence(instance: str, policy: FencePolicy, parked: Sequence[bytes]
 
 
 def _install(fence: Fence, instance: str, parked: Sequence[bytes]) -> Fence:
-    """Put a fence in place and try it. After an OSError or a FenceError nothing is left of it."""
+    """Install and test a fence. After an OSError or a FenceError, its tables and sockets are gone."""
     try:
         fence.inherit(parked)
         fence.install()
@@ -226,7 +229,7 @@ def _unfenced(reason: str, policy: FencePolicy) -> tuple[None, str]:
 
 def _explain(error: OSError) -> str:
     if error.errno in (errno.EPERM, errno.EACCES):
-        return "no right to use nf_tables (CAP_NET_ADMIN)"
+        return "no permission to use nf_tables (CAP_NET_ADMIN)"
     return f"{'the fence' if error.errno == errno.ETIME else 'nf_tables'}: {error.strerror}"
 
 
@@ -235,8 +238,8 @@ def remove_leftovers(
 ) -> list[str]:
     """Remove the addresses that a process of this instance left behind; return a line for each.
 
-    An address goes only if the record names it, it has a lifetime, and it bears no other program's mark. The mark alone
-    is not enough: two instances on one machine use the same one.
+    An address is removed only if the record lists it, it has a lifetime, and its IFA_PROTO is not another program's.
+    IFA_PROTO alone is not enough, because all instances on a machine use the same value.
 
     :param kept: the addresses that must stay.
 
@@ -260,11 +263,11 @@ def remove_leftovers(
     return removed
 
 
-def _present(owned: frozenset[records.Ownership]) -> list[Place]:
+def _present(owned: frozenset[records.Ownership]) -> list[Placement]:
     devices, entries = read_devices()
     names = {device.ifindex: device.name for device in devices}
     return [
-        Place(address=entry.address, group="", index=entry.ifindex, device=names[entry.ifindex])
+        Placement(address=entry.address, group="", index=entry.ifindex, device=names[entry.ifindex])
         for entry in entries
         if not entry.is_permanent
         and entry.is_host_address
@@ -301,8 +304,8 @@ def _remove_tables(name: str) -> list[str]:
 def lock_instance(instance: str) -> socket.socket:
     """Return a socket that locks `instance` in this network namespace.
 
-    Two would share a fence, and take each other's addresses for leftovers. The lock of the state directory does not
-    see a process that was given another directory.
+    Two processes of one instance would share a fence, and treat each other's addresses as leftovers. The lock of the
+    state directory does not detect a process that uses another directory.
 
     :raises AnnounceError: when another process has the lock.
     """
@@ -317,8 +320,8 @@ def lock_instance(instance: str) -> socket.socket:
         raise AnnounceError(f"instance {instance!r}: its name cannot be taken: {error.strerror}") from error
 
 
-async def _answer_callers(lock: socket.socket) -> None:
-    """Accept and close connections, until cancelled: with a full queue the next caller would learn no pid."""
+async def _accept_lock_queries(lock: socket.socket) -> None:
+    """Accept and close connections until cancelled. With a full backlog, the next process could not learn our pid."""
     while True:
         await wait_readable(lock)
         with suppress(OSError):

@@ -1,9 +1,9 @@
-"""Finds local conflicts: a virtual IP that the machine itself, a program or another kubevip has.
+"""Detects local conflicts: a virtual IP that this machine, another program or another kubevip instance already has.
 
-Such an address is neither fenced nor raised here, because the fence would silence it. This also holds when the machine
-gets the address later, while this node stands by for it. kubevip never silences an address that a human or another
-program gave this machine, even if another machine has it, too. Another instance of kubevip is recognized by its fence,
-which has the addresses that it holds and those that it stands by for.
+Such an address is neither fenced nor added here, because the fence would block it. The same applies if the machine gets
+the address later, while this node is on standby for it. kubevip never blocks an address that an administrator or
+another program gave this machine, even if another machine has it too. Another kubevip instance is recognized by its
+fence, which contains both its held and its standby addresses.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class OtherInstances(NamedTuple):
 def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherInstances:
     """Return the other instances on this machine, and which of them fence one of the addresses.
 
-    An instance without a fence is found only by its addresses on devices. A kernel without nf_tables has no fences; one
-    before Linux 4.15 cannot be asked for an element.
+    An instance without a fence is found only through its assigned addresses. A kernel without nf_tables has no fences.
+    A kernel before Linux 4.15 cannot look up a single element.
 
     :param own_table: the name of this instance's tables.
     """
@@ -57,7 +57,8 @@ def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherIn
             others.pop(own_table, None)
             for table, instance in others.items():
                 for address in addresses:
-                    if netlink.has_element(INET, table, map_of(key := key_of(address)), key):
+                    key = key_of(address)
+                    if netlink.has_element(INET, table, map_of(key), key):
                         having[address] = instance
     except OSError as error:
         _logger.debug("fences of other instances cannot be read: %s", error)
@@ -66,7 +67,7 @@ def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherIn
 
 @define(eq=False)
 class _Wanted:
-    """A virtual IP that is fenced or raised here as long as nothing else on this machine has its address."""
+    """A virtual IP that is fenced or assigned here as long as nothing else on this machine has its address."""
 
     vip: VirtualIP
     scope: CancelScope
@@ -85,25 +86,28 @@ class LocalConflicts:
         owned_addresses: OwnedAddresses,
         find_instances: Callable[[Collection[IPAddress]], OtherInstances],
     ) -> None:
-        self._devices, self._owned_addresses, self._search = devices, owned_addresses, find_instances
+        self._devices = devices
+        self._owned_addresses = owned_addresses
+        self._search = find_instances
         self._wanted: dict[IPAddress, list[_Wanted]] = {}
-        self._limiter, self._looking = CapacityLimiter(1), Batches(self._find_instances)
+        self._limiter = CapacityLimiter(1)
+        self._searches = Batches(self._find_instances)
         self.has_other_instances = False
         """Whether there was another instance on this machine at the last search."""
 
     async def run(self) -> None:
-        """Look for other instances whenever `refuse_of_instances` asks, until cancelled."""
-        await self._looking.run()
+        """Search for other instances whenever `refuse_if_in_other_instance` is called, until cancelled."""
+        await self._searches.run()
 
     async def _find_instances(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, str]:
         found = await to_thread.run_sync(self._search, addresses, limiter=self._limiter)
         self.has_other_instances = bool(found.names)
         return found.having
 
-    def refuse_on_devices(self, vip: VirtualIP) -> None:
-        """Refuse a virtual IP that is on a device of this machine, unless this instance put it there or it is parked.
+    def refuse_if_on_interface(self, vip: VirtualIP) -> None:
+        """Refuse a virtual IP that is already on an interface, unless this instance added it or it is parked.
 
-        :raises AnnounceError: naming the device and the remedy.
+        :raises AnnounceError: naming the interface and the remedy.
         """
         for entry in self._devices.where(vip.address):
             if self._owned_addresses.owns(entry) or is_parked(self._devices, entry):
@@ -117,12 +121,12 @@ class LocalConflicts:
                 "another virtual IP"
             )
 
-    async def refuse_of_instances(self, vip: VirtualIP) -> None:
+    async def refuse_if_in_other_instance(self, vip: VirtualIP) -> None:
         """Refuse a virtual IP that another instance on this machine holds or stands by for.
 
         :raises AnnounceError: naming the instance and the remedy.
         """
-        if instance := (await self._looking.submit(vip.address)).get(vip.address):
+        if instance := (await self._searches.submit(vip.address)).get(vip.address):
             raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
                 "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "
@@ -130,7 +134,7 @@ class LocalConflicts:
             )
 
     @asynccontextmanager
-    async def give_way(self, vip: VirtualIP) -> AsyncGenerator[None]:
+    async def cancel_on_conflict(self, vip: VirtualIP) -> AsyncGenerator[None]:
         """Run the body unless another owner on this machine has the address; cancel the body when one gets it.
 
         :raises AnnounceError: in both cases; names the owner, and the remedy.
@@ -139,8 +143,8 @@ class LocalConflicts:
         self._wanted.setdefault(vip.address, []).append(wanted)  # first, so that nothing is missed while asking
         try:
             with wanted.scope:
-                await self.refuse_of_instances(vip)
-                self.refuse_on_devices(vip)
+                await self.refuse_if_in_other_instance(vip)
+                self.refuse_if_on_interface(vip)
                 yield
         finally:
             self._wanted[vip.address].remove(wanted)
@@ -160,7 +164,7 @@ class LocalConflicts:
     def _check_devices(self, address: IPAddress) -> None:
         for wanted in self._wanted[address]:
             try:
-                self.refuse_on_devices(wanted.vip)
+                self.refuse_if_on_interface(wanted.vip)
             except AnnounceError as error:
                 if wanted.refusal is None:
                     wanted.refusal = error

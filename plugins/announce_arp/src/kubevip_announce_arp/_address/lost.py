@@ -1,8 +1,9 @@
-"""Ends the connections of addresses that move to another machine, so that neither end waits for ever.
+"""Ends the TCP connections of addresses that move to another machine, so that neither side waits forever.
 
-In a planned move the kernel resets them while the address is still on its device. Any other address may come back, and
-keeps its connections for a moment. No reset can leave after that, so the clients get a tickle, and the next holder
-resets them (`kubevip_netfilter.segments`). Programs on this machine get an error in both cases.
+In a planned move, the kernel resets the connections while the address is still assigned. After an unplanned loss the
+address may come back, so its connections are kept for a moment. By then the address is gone, and no reset can be sent
+from it. The clients get a TCP "tickle" instead, which makes the next holder reset them (`kubevip_netfilter.segments`).
+In both cases, programs on this machine get an error.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: An address that comes back sooner keeps its connections. By then a takeover no longer needs the processors.
+#: An address that comes back within this time keeps its connections. The delay also leaves the CPUs to the failover.
 GRACE_SECONDS = 0.5
 
 _UNABLE = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, errno.EPERM)
@@ -41,19 +42,22 @@ _NEEDS = " (this needs CAP_NET_ADMIN and CONFIG_INET_DIAG_DESTROY; Linux before 
 class LostAddresses:
     """Follows which addresses of an instance leave this machine. In the event-loop thread only.
 
-    :param is_ours: returns whether this instance put an address where the kernel says that it is or was.
-    :param left: addresses that a process before this one had.
+    :param is_ours: returns whether this instance added the address that a kernel event describes.
+    :param left: addresses that the previous process had.
     """
 
     def __init__(
         self, devices: Devices, is_ours: Callable[[AddressEvent], bool], left: Collection[IPAddress] = ()
     ) -> None:
-        self._devices, self._is_ours = devices, is_ours
+        self._devices = devices
+        self._is_ours = is_ours
         self._up: set[IPAddress] = set()
         self._lost = dict.fromkeys(left, current_time() + GRACE_SECONDS)
         self.leaving: list[IPAddress] = []
-        """The addresses that are silent, still on their devices, and given to another node."""
-        self._changed, self._limiter, self._ending = Event(), CapacityLimiter(1), Lock(fast_acquire=True)
+        """The addresses that were given to another node. They are blocked by the fence, but still assigned here."""
+        self._changed = Event()
+        self._limiter = CapacityLimiter(1)
+        self._ending = Lock(fast_acquire=True)
         self._has_warned = False  # since the last success
 
     async def run(self) -> None:
@@ -73,13 +77,14 @@ class LostAddresses:
             stop_listening()
 
     async def end_leaving(self, is_back: Callable[[IPAddress], bool]) -> None:
-        """End the connections of all addresses that are `leaving`. Call it before any of them is taken off. Bounded."""
+        """End the connections of all `leaving` addresses, in bounded time. Call this before any of them is removed."""
         async with self._ending:
-            leaving, self.leaving = {it for it in self.leaving if not is_back(it)}, []
+            leaving = {it for it in self.leaving if not is_back(it)}
+            self.leaving = []
             await self._end(self._without_others(leaving))
 
     async def end_all(self) -> None:
-        """End the connections of all addresses that this instance had: it has taken them off. Bounded."""
+        """End the connections of all addresses that this instance had, after their removal. Takes bounded time."""
         await self._end_gone(self._without_others(self._up | self._lost.keys()))
 
     def _without_others(self, addresses: set[IPAddress]) -> set[IPAddress]:
@@ -112,7 +117,7 @@ class LostAddresses:
         ended = 0
         try:
             with CancelScope(shield=True):  # bounded by the number of connections
-                ended = await in_background(partial(_tell_and_end, addresses), self._limiter)
+                ended = await in_background(partial(_tickle_and_end, addresses), self._limiter)
         except OSError as error:
             _logger.log(
                 logging.DEBUG if self._has_warned else logging.WARNING,
@@ -129,7 +134,7 @@ class LostAddresses:
             _logger.info("ended %d connections on this machine: their address has left it, %s", ended, shown)
 
 
-def _tell_and_end(addresses: Collection[IPAddress]) -> int:
+def _tickle_and_end(addresses: Collection[IPAddress]) -> int:
     """Tickle the clients of addresses, those of kube-proxy among them, and end the sockets; return how many ended."""
     connections = list_connections({address.packed for address in addresses}, Notes.MOST_RECORDS)
     try:

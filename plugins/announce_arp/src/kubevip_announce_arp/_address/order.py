@@ -1,8 +1,9 @@
-"""Keeps the machine's own IPv4 address the first one of its device.
+"""Keeps the machine's own IPv4 address the first one of its interface.
 
-`hostname -I`, the kubelet and Calico take the first address for the node's. Linux lists IPv4 addresses in the order in
-which they came, and `netplan apply`, `nmcli con up` and DHCP clients remove the machine's address and add it again. It
-then stands behind the virtual IPs. No message moves an address, so they are taken off and put back at once.
+`hostname -I`, the kubelet and Calico treat the first address as the node's address. Linux lists IPv4 addresses in the
+order in which they were added. `netplan apply`, `nmcli con up` and DHCP clients remove the machine's address and add it
+again, which puts it after the virtual IPs. Netlink cannot reorder addresses, so this module removes the virtual IPs and
+adds them again at once.
 
 IPv6 has no such remedy: there the kernel lists the newest address first.
 """
@@ -29,10 +30,10 @@ SETTLE_SECONDS = 0.1
 
 
 def find_misplaced(listed: Iterable[AddressEvent], is_ours: Callable[[AddressEvent], bool]) -> list[IPAddress]:
-    """Return our IPv4 addresses that stand before the first own address of their device, in the kernel's list."""
+    """Return our IPv4 addresses that the kernel lists before the machine's first address on their interface."""
     misplaced: list[IPAddress] = []
     ahead: dict[int, list[AddressEvent]] = {}
-    settled: set[int] = set()  # the devices whose first own address was seen
+    settled: set[int] = set()  # the interfaces whose first own address was seen
     for entry in listed:
         if entry.address.version != 4 or entry.address.is_link_local or entry.ifindex in settled:
             continue
@@ -46,7 +47,7 @@ def find_misplaced(listed: Iterable[AddressEvent], is_ours: Callable[[AddressEve
 
 
 def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
-    """Return whether an address looks like one of another instance. Two instances would else overtake each other."""
+    """Return whether an address seems to be another instance's. Two instances must not keep reordering each other."""
     # Before Linux 5.18 the protocol of every address is 0, so ours shows what kubevip's looks like.
     protocol = ours[0].protocol if ours else entry.protocol
     return entry.is_host_address and not entry.is_permanent and entry.protocol == protocol
@@ -55,9 +56,9 @@ def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
 class AddressOrder:
     """Reads the order of addresses whenever another program has changed one. In the event-loop thread only.
 
-    :param is_ours: returns whether this instance put an address where the kernel says that it is or was.
-    :param is_holding_on: returns whether an address is held on the device of that index.
-    :param move_to_end: takes held addresses off their devices, and puts them back.
+    :param is_ours: returns whether this instance added the address that a kernel event describes.
+    :param is_holding_on: returns whether an address is held on the interface of that index.
+    :param move_to_end: removes held addresses, and adds them again.
     """
 
     def __init__(
@@ -66,9 +67,12 @@ class AddressOrder:
         is_holding_on: Callable[[int], bool],
         move_to_end: Callable[[list[IPAddress]], None],
     ) -> None:
-        self._is_ours, self._is_holding_on, self._move_to_end = is_ours, is_holding_on, move_to_end
-        self._changed_on: set[int | None] = set()  # indexes of devices; None: any
-        self._changed, self._limiter = Event(), CapacityLimiter(1)
+        self._is_ours = is_ours
+        self._is_holding_on = is_holding_on
+        self._move_to_end = move_to_end
+        self._changed_on: set[int | None] = set()  # indexes of interfaces; None: any
+        self._changed = Event()
+        self._limiter = CapacityLimiter(1)
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
         """Read the order soon if an event may have changed it. A removal may: a secondary address moves to the end."""
@@ -84,9 +88,11 @@ class AddressOrder:
         while True:
             await self._changed.wait()
             await sleep(SETTLE_SECONDS)
-            changed_on, self._changed_on, self._changed = self._changed_on, set(), Event()
+            changed_on = self._changed_on
+            self._changed_on = set()
+            self._changed = Event()
             if not any(index is None or self._is_holding_on(index) for index in changed_on):
-                continue  # kube-proxy and container networks change other devices all the time
+                continue  # kube-proxy and container networks change other interfaces all the time
             try:
                 _, listed = await to_thread.run_sync(read_devices, limiter=self._limiter)
             except OSError as error:

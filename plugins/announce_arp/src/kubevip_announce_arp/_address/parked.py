@@ -1,9 +1,9 @@
-"""Addresses that another program puts on every node, so that each node accepts packets to them.
+"""Parked addresses: virtual IPs that another program assigns on every node, so that each node accepts their packets.
 
-kube-proxy in IPVS mode has the address of each Service on `kube-ipvs0`; direct routing has it on `lo`. Linux answers
-ARP for them on all its devices, so every node would say that it has the address. The fence keeps this machine from
-saying so unless it holds the address, as `strictARP` does for a whole cluster, and lets the packets pass. It does that
-as long as the address is parked, also when this node no longer stands by for it.
+kube-proxy in IPVS mode assigns each Service's address to `kube-ipvs0`, and direct routing assigns it to `lo`. Linux
+answers ARP for such an address on all interfaces, so every node would claim it. The fence blocks these answers unless
+this node is the holder, as `strictARP` does for a whole cluster, but lets IP packets pass. This continues as long as
+the address is parked, even if this node is no longer on standby for it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.guards import Guards
+    from kubevip_announce_arp._upkeep.fence_members import FenceMembers
     from kubevip_netfilter.devices import Device
 
 IPVS_DEVICE = "kube-ipvs0"
@@ -36,11 +36,13 @@ def is_parked(devices: Devices, entry: AddressEvent) -> bool:
 class ParkedAddresses:
     """Reports to the fence which addresses on standby are parked. In the event-loop thread only.
 
-    :param owns: returns whether this instance put an address on its device.
+    :param owns: returns whether this instance put an address on its interface.
     """
 
-    def __init__(self, devices: Devices, guards: Guards, owns: Callable[[AddressEvent], bool]) -> None:
-        self._devices, self._guards, self._owns = devices, guards, owns
+    def __init__(self, devices: Devices, guards: FenceMembers, owns: Callable[[AddressEvent], bool]) -> None:
+        self._devices = devices
+        self._fence_members = guards
+        self._owns = owns
         self._wanted: Counter[IPAddress] = Counter()
         self._parked: set[IPAddress] = set()
 
@@ -76,5 +78,8 @@ class ParkedAddresses:
         others = [entry for entry in self._devices.where(address) if not self._owns(entry)]
         now = bool(others) and all(is_parked(self._devices, entry) for entry in others)
         if now != (address in self._parked):
-            (self._parked.add if now else self._parked.discard)(address)
-            self._guards.park(key_of(address), is_parked=now)
+            if now:
+                self._parked.add(address)
+            else:
+                self._parked.discard(address)
+            self._fence_members.park(key_of(address), is_parked=now)

@@ -1,4 +1,4 @@
-"""Sends the probes for some addresses (RFC 5227 2.1.1, RFC 4862 5.4); thousands take as long as one."""
+"""Sends address probes (RFC 5227 2.1.1, RFC 4862 5.4). All addresses share the waits, so many take as long as one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from attrs import define
 
 from kubevip import Latest
 from kubevip.errors import AddressInUse, AnnounceError
-from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_announce_arp._sizes import CHUNK_SIZE
 from kubevip_netfilter.frames import show
 
 if TYPE_CHECKING:
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from kubevip_netfilter.devices import Device
     from kubevip_netfilter.frames import Claim
 
-#: The pause after each turn of probes, in which other tasks get the processor.
+#: The pause after each chunk of probes, which lets other tasks run.
 _PAUSE_SECONDS = 0.001
 
 
 @define(eq=False)
 class Probe:
-    """A probe for the address of a virtual IP on the network of a device.
+    """A probe for the address of a virtual IP on the network of an interface.
 
     `refusal` says why this node cannot have the address, once that is known; `refused` is called then.
     """
@@ -56,7 +56,7 @@ class Probe:
         self._refuse(f"{self.device.name} cannot be asked whether {self.vip.address} is free: {error.strerror}{remedy}")
 
     def give_up(self) -> None:
-        """Ask no more, as the tenure is over: the next holder would take the probes for those of a rival."""
+        """Stop probing, because the tenure is over. The next holder would mistake further probes for a conflict."""
         self._refuse("the leadership ended meanwhile")
 
     def _refuse(self, why: str, kind: type[AnnounceError] = AnnounceError) -> None:
@@ -66,10 +66,10 @@ class Probe:
                 self.refused()
 
 
-async def ask(probes: Collection[Probe], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
+async def ask(probes: Collection[Probe], segments: Segments, send_lock: Lock, *, pauses: Collection[float]) -> None:
     """Send the probes before each of `pauses`, in seconds; return after the last, or when all are answered.
 
-    :param turn: held while sending. A dozen callers that send side by side would make each turn of the event loop long.
+    :param send_lock: held while sending, because many concurrent senders would stall the event loop.
     """
     asked: list[tuple[Segment, list[Probe]]] = []
     by_device: defaultdict[Device, list[Probe]] = defaultdict(list)
@@ -92,11 +92,11 @@ async def ask(probes: Collection[Probe], segments: Segments, turn: Lock, *, paus
             else:
                 asked.append((segment, some))
         for number, seconds in enumerate(pauses, start=1):
-            async with turn:
+            async with send_lock:
                 began = current_time()
                 for segment, some in asked:
                     await _send(segment, [each for each in some if each.refusal is None])
-            # Sending thousands is a part of the pause between two probes for one address; not of the last wait.
+            # The time spent sending counts toward the pause between two probes, but not toward the final wait.
             with move_on_at((began if number < len(pauses) else current_time()) + seconds):
                 await still_open.wait_until(lambda count: count == 0)
         for segment, _ in asked:
@@ -107,8 +107,8 @@ async def ask(probes: Collection[Probe], segments: Segments, turn: Lock, *, paus
 
 
 async def _send(segment: Segment, probes: list[Probe]) -> None:
-    for start in range(0, len(probes), PER_TURN):
-        some = probes[start : start + PER_TURN]
+    for start in range(0, len(probes), CHUNK_SIZE):
+        some = probes[start : start + CHUNK_SIZE]
         await sleep(max(segment.delay(len(some)), _PAUSE_SECONDS))
         for each in some:
             try:

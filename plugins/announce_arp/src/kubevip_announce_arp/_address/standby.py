@@ -1,7 +1,7 @@
-"""Reports to the core whether each prepared address could be raised now: its device may lose its link, or go.
+"""Reports to the core whether each standby address could be assigned now, since its interface may fail or vanish.
 
-With `interface: auto` an address follows its subnet to another device. Until a device has that subnet, the neighbours
-of this node are probably not the address's clients, so any node that has it is fitter.
+With `interface: auto`, an address follows its subnet to another interface. While no interface has that subnet, the
+address's clients are probably not this node's neighbours. So any node that has the subnet is fitter.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from anyio import CancelScope, Event, sleep
 
 from kubevip import Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_announce_arp._sizes import CHUNK_SIZE
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
@@ -27,32 +27,32 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: The pause between an event of the kernel and the check of the devices: less than a holder waits before it gives way.
+#: The delay from a kernel event to the check. It is shorter than the time after which a holder steps down.
 SETTLE_SECONDS = 0.05
 
-#: The pause after a check, for machines whose devices come and go all the time.
+#: The pause after a check, for machines whose interfaces come and go all the time.
 REST_SECONDS = 0.45
 
 
 class StandbyWatch:
-    """Watches the devices of the prepared addresses. In the event-loop thread only."""
+    """Watches the interfaces of the prepared addresses. In the event-loop thread only."""
 
     def __init__(self, devices: Devices) -> None:
         self._devices = devices
-        self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the device that it last had
+        self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the interface that it last had
         self._restarts: dict[Latest[Health], CancelScope] = {}
         self._indexes: set[int] = set()
-        self._has_trouble = False  # then any device may be the one that comes back
+        self._has_problem = False  # then any interface may be the one that comes back
         self._changed = Event()
 
     @contextmanager
     def watching(self, vip: VirtualIP, device: Device) -> Generator[Latest[Health]]:
-        """Yield a health that says, while the body runs, whether `vip` could be raised.
+        """Yield a health value that says, while the body runs, whether `vip` could be assigned.
 
-        :raises AnnounceError: when it belongs on another device now, and has to be prepared anew.
+        :raises AnnounceError: when it belongs on another interface now, and has to be prepared again.
         """
-        standby_health = Latest(self._judge_subnet(vip, device))
-        self._has_trouble |= standby_health.value != Health()
+        standby_health = Latest(self._evaluate_subnet(vip, device))
+        self._has_problem |= standby_health.value != Health()
         self._watched[standby_health] = vip, device
         self._indexes.add(device.ifindex)
         if (now := self._devices.device(device.ifindex)) is None or now.trouble:
@@ -69,18 +69,18 @@ class StandbyWatch:
             )
 
     def working(self, group: str) -> list[tuple[VirtualIP, Device]]:
-        """Return the addresses of a group whose devices work, each with its device."""
+        """Return the addresses of a group whose interfaces work, each with its interface."""
         return [
-            it
-            for standby_health, it in self._watched.items()
-            if it[0].group == group and not standby_health.value.reason
+            (vip, device)
+            for standby_health, (vip, device) in self._watched.items()
+            if vip.group == group and not standby_health.value.reason
         ]
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
-        """Check the devices soon if an event may matter: on a node of Kubernetes devices come and go all the time."""
+        """Schedule a check if an event may matter. Most do not: a Kubernetes node adds and removes many interfaces."""
         if isinstance(event, AddressEvent) and event.is_host_address:
             return
-        if event is None or self._has_trouble or event.ifindex in self._indexes:
+        if event is None or self._has_problem or event.ifindex in self._indexes:
             self._changed.set()
 
     async def run(self) -> None:
@@ -88,36 +88,39 @@ class StandbyWatch:
         while True:
             await self._changed.wait()
             await sleep(SETTLE_SECONDS)
-            self._changed, self._has_trouble = Event(), True
-            troubles, changes, is_any_unwell = 0, Counter[bool](), False
+            self._changed = Event()
+            self._has_problem = True
+            problems = 0
+            changes = Counter[bool]()
+            is_any_unhealthy = False
             example = ""
-            async for standby_health in in_turns(tuple(self._watched), PER_TURN):
-                trouble = await self._find_trouble(standby_health)
-                troubles += bool(trouble)
-                if trouble != standby_health.value.reason:
-                    changes[bool(trouble)] += 1
-                    example = example or trouble
+            async for standby_health in in_turns(tuple(self._watched), CHUNK_SIZE):
+                problem = await self._find_problem(standby_health)
+                problems += bool(problem)
+                if problem != standby_health.value.reason:
+                    changes[bool(problem)] += 1
+                    example = example or problem
                 if standby_health in self._watched:
-                    failure = Health(level=Level.FAILED, reason=trouble)
-                    health = failure if trouble else self._judge_subnet(*self._watched[standby_health])
-                    is_any_unwell |= health != Health()
+                    failure = Health(level=Level.FAILED, reason=problem)
+                    health = failure if problem else self._evaluate_subnet(*self._watched[standby_health])
+                    is_any_unhealthy |= health != Health()
                     if health != standby_health.value:
                         standby_health.set(health)
-            self._has_trouble = is_any_unwell
+            self._has_problem = is_any_unhealthy
             if changes[True]:
-                _logger.warning("this node cannot hold %d of its addresses: %s", troubles, example)
+                _logger.warning("this node cannot hold %d of its addresses: %s", problems, example)
             elif changes[False]:
                 _logger.info("this node can hold %d of its addresses again", changes[False])
             await sleep(REST_SECONDS)
 
-    def _judge_subnet(self, vip: VirtualIP, device: Device) -> Health:
-        """Return a shortfall for an address that ARP announces on the default route's device, for want of a subnet."""
+    def _evaluate_subnet(self, vip: VirtualIP, device: Device) -> Health:
+        """Lower the fitness if ARP would announce the address on the default interface, because no subnet matches."""
         is_guess = vip.interface == "auto" and "arp" in vip.announcers
         if is_guess and not self._devices.machine().has_subnet_for(vip.address, device.name):
             return Health(shortfall=1.0)
         return Health()
 
-    async def _find_trouble(self, standby_health: Latest[Health]) -> str:
+    async def _find_problem(self, standby_health: Latest[Health]) -> str:
         if standby_health not in self._watched:
             return ""
         vip, before = self._watched[standby_health]

@@ -1,1 +1,1 @@
-"""The announcer "arp": frames, sockets, when to repeat."""
+"""The announcer "arp": sends gratuitous ARP and unsolicited neighbour advertisements, and detects conflicts."""

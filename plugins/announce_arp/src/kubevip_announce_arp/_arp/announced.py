@@ -1,4 +1,4 @@
-"""An address that is announced here: when its next frames are due, who claims it too, and its health."""
+"""The state of an address that this node announces: its schedule, its conflicts and its health."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class Announced:
-    """An announced address: its schedule, and the machine that claims it too."""
+    """An announced address. `claimant` is the MAC address of another machine that claims it too, or empty."""
 
     vip: VirtualIP
     tenure: Tenure
@@ -27,12 +27,12 @@ class Announced:
     segment: Segment
     schedule: AnnouncementSchedule
     conflict: ConflictPolicy
-    rival: bytes = b""
-    rival_name: str = ""
-    trouble: str = ""
+    claimant: bytes = b""
+    conflict_text: str = ""
+    send_error: str = ""
     """Why the last frames could not be sent; "" when they could."""
     is_gone: bool = False
-    """Whether the address went from its device and has not come back."""
+    """Whether the address went from its interface and has not come back."""
     is_held_back: bool = False
     """Whether an announcement is due, and waits until the election confirms the tenure."""
     report_gone_at: float = math.inf
@@ -42,19 +42,19 @@ class Announced:
     def due_at(self) -> float:
         """Return when the next frame or report is due."""
         send_at = math.inf if self.is_gone or self.is_held_back else self.schedule.due_at
-        settled_at = self.conflict.settled_at if self.rival else math.inf
+        settled_at = self.conflict.settled_at if self.claimant else math.inf
         return min(send_at, settled_at, self.report_gone_at)
 
     def report_health(self, advice: str) -> None:
-        """Report the health if it has changed; `advice` is a change to recommend although all is well."""
+        """Report the health if it has changed. `advice` is a recommendation to show while the address is healthy."""
         if self.is_gone and self.report_gone_at == math.inf:
             reason = f"{self.vip.address} is gone from its device"
             health = Health(level=Level.DEGRADED, reason=reason)
-        elif self.trouble:
-            health = Health(level=Level.DEGRADED, reason=self.trouble)
-        elif self.rival:
-            # not a reason to leave: it would be claimed from the next node just the same
-            reason = f"{self.vip.address}: {self.rival_name}"
+        elif self.send_error:
+            health = Health(level=Level.DEGRADED, reason=self.send_error)
+        elif self.claimant:
+            # Not a reason to fail over, because the next holder would have the same conflict.
+            reason = f"{self.vip.address}: {self.conflict_text}"
             health = Health(level=Level.GOOD, reason=reason)
         else:
             health = Health(reason=advice)

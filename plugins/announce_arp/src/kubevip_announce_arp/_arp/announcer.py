@@ -1,4 +1,4 @@
-"""The announcer "arp": announces addresses to the neighbours, and notices other machines that claim it."""
+"""The announcer "arp": announces addresses to the neighbours, and detects other machines that claim them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from kubevip import Handover, Health
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._arp.announced import Announced
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
-from kubevip_announce_arp._arp.doubts import Doubts, PauseWatch
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
 from kubevip_announce_arp._arp.other_devices import OtherDevices
+from kubevip_announce_arp._arp.pauses import PauseWatch, UnconfirmedTenures
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._config import ArpOptions, OnConflict
 from kubevip_announce_arp._netlink.devices import Devices, placed
-from kubevip_announce_arp._sizes import FEW, PER_TURN
+from kubevip_announce_arp._sizes import CHUNK_SIZE, FEW
 from kubevip_netfilter.devices import AddressEvent, Device, is_ipv6_router
 from kubevip_netfilter.frames import announcement, show
 
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.arp")
 
-# An address that is put back sooner is not reported: its owner puts it back at once, and an event at the beginning of a
-# tenure may still be about the end of the one before.
+# An address that is restored within this time is not reported as gone. The announcer "address" restores it at once, and
+# an event at the start of a tenure may still belong to the previous tenure.
 _GONE_SECONDS = 0.1
 
-#: Frames are built once, at best long before a takeover.
+#: Frames are cached, and normally built long before a failover.
 _announcement = lru_cache(maxsize=10_000)(announcement)
 
 
@@ -65,17 +65,19 @@ async def open_instance(config: ArpConfig, host: Host) -> AsyncGenerator[ArpAnno
 
 
 class ArpAnnouncer:
-    """Announces addresses on the devices that they are on.
+    """Announces addresses on the interfaces that they are on.
 
     :param tasks: the instance's task group, which reads the sockets.
     """
 
     def __init__(self, config: ArpConfig, devices: Devices, tasks: TaskGroup, host: Host) -> None:
-        self._config, self._devices = config, devices
+        self._config = config
+        self._devices = devices
         self._marks = Marks(host)
         self._announced: dict[IPAddress, Announced] = {}
-        self._unclaimed: dict[IPAddress, tuple[Tenure, float]] = {}  # announced with others: in which tenure, and when
-        self._prepared: dict[IPAddress, int] = {}  # the index of the device that each is to be announced on
+        # Announced in a batch, `announce` not entered yet: tenure and time.
+        self._unclaimed: dict[IPAddress, tuple[Tenure, float]] = {}
+        self._prepared: dict[IPAddress, int] = {}  # the index of the interface that each is to be announced on
         self._timetable: Timetable[Announced] = Timetable()
         self._changed = Event()
         self._segments = Segments(
@@ -90,15 +92,16 @@ class ArpAnnouncer:
         tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._on_event)
         self._conflict_count = 0
-        self._pauses, self._doubts = PauseWatch(), Doubts(self._release)
+        self._pauses = PauseWatch()
+        self._unconfirmed = UnconfirmedTenures(self._release)
 
     def reconfigure(self, config: ArpConfig) -> bool:
-        """Take changed keys while all addresses stay; see `Host.on_reconfigure`."""
+        """Apply a changed configuration without withdrawing any address; see `Host.on_reconfigure`."""
         self._config = config
         for segment in self._segments.values():
             segment.set_rate(config.rate)
         for announced in self._announced.values():
-            announced.schedule.set_pace(config.count, config.interval, config.refresh)
+            announced.schedule.set_timing(config.count, config.interval, config.refresh)
             announced.conflict.may_defend = config.on_conflict is OnConflict.DEFEND
             if announced.tenure not in self._bursts.silenced:
                 self._timetable.set(announced, announced.due_at())
@@ -133,17 +136,17 @@ class ArpAnnouncer:
             if await self._pauses.has_paused() and self._announced:
                 _logger.info("this machine was paused, or its clock was set: announcing waits for the election")
                 for announced in self._announced.values():
-                    self._doubts.cast(announced.tenure)
+                    self._unconfirmed.add(announced.tenure)
             for number, announced in enumerate(self._timetable.take_due(current_time()), start=1):
                 await self._handle_due(announced)
-                if number % PER_TURN == 0:
+                if number % CHUNK_SIZE == 0:
                     await sleep(PAUSE_SECONDS)
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
-        """Open the socket, watch the address and build the frames, so that a takeover only sends finished bytes.
+        """Open the socket, watch the address and build the frames, so that a failover only sends finished bytes.
 
-        :raises AnnounceError: when its device cannot be used for that.
+        :raises AnnounceError: when its interface cannot be used for that.
         """
         device, vip = await self._placed(vip)
         if not self._devices.machine().has_subnet_for(vip.address, device.name) and not _also_on(vip):
@@ -161,7 +164,8 @@ class ArpAnnouncer:
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`."""
-        segment_at, marks_of = cache(self._working_segment), cache(self._marks.own)
+        segment_at = cache(self._working_segment)
+        marks_of = cache(self._marks.own)
         is_forwarding = cache(is_ipv6_router)
         burst: list[Announcement] = []
         for vip, tenure in led:
@@ -195,9 +199,9 @@ class ArpAnnouncer:
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
         """Announce the address while the body runs; see `kubevip.abc.Announcer`.
 
-        There is no message that takes an announcement back: leaving it only ends the repeats.
+        ARP and NDP cannot retract an announcement, so leaving the body only stops the repetitions.
 
-        :raises AnnounceError: when its device cannot be used for that.
+        :raises AnnounceError: when its interface cannot be used for that.
         """
         device, vip = await self._placed(vip)
         if (segment := self._segments.get(device.ifindex)) is not None:
@@ -235,14 +239,15 @@ class ArpAnnouncer:
                 self._others.end(vip.address)
 
     def change_options(self, vip: VirtualIP) -> bool:
-        """Take an edited `alsoOn`; see `kubevip.abc.SupportsOptions`."""
+        """Apply an edited `alsoOn`; see `kubevip.abc.SupportsOptions`."""
         if (announced := self._announced.get(vip.address)) is not None:
-            device, marks = announced.segment.device, self._marks.own(vip.group)
+            device = announced.segment.device
+            marks = self._marks.own(vip.group)
             self._others.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
-        return not vip.address.is_link_local  # that is known here with its scope
+        return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
-        """Return the device of a virtual IP, and the virtual IP with the scope that its address has there."""
+        """Return the interface of a virtual IP, and the virtual IP with the scope that its address has there."""
         device = await self._devices.find(vip)
         if problem := device.unfit_for_arp:
             raise AnnounceError(f"virtual IP {vip.name}: {problem}; set its `interface`, or do not announce it by arp")
@@ -264,8 +269,8 @@ class ArpAnnouncer:
 
     async def _handle_due(self, announced: Announced) -> None:
         now = current_time()
-        if announced.rival and now >= announced.conflict.settled_at:
-            announced.rival = b""
+        if announced.claimant and now >= announced.conflict.settled_at:
+            announced.claimant = b""
         if now >= announced.report_gone_at:
             announced.report_gone_at = math.inf
             _logger.log(
@@ -275,7 +280,7 @@ class ArpAnnouncer:
                 announced.vip.address,
             )
         if now >= announced.schedule.due_at and not (announced.is_gone or announced.is_held_back):
-            announced.is_held_back = self._doubts.hold_back(announced.tenure, announced)
+            announced.is_held_back = self._unconfirmed.hold_back(announced.tenure, announced)
             if not announced.is_held_back:
                 await self._send(announced)
         self._report_health(announced)
@@ -283,23 +288,24 @@ class ArpAnnouncer:
             self._timetable.set(announced, announced.due_at())
 
     async def _send(self, announced: Announced) -> None:
-        """Send the frames of one announcement, when the pace allows; none once the tenure is over."""
-        vip, segment = announced.vip, announced.segment
+        """Send the frames of one announcement when the rate limit allows. Send nothing once the tenure is over."""
+        vip = announced.vip
+        segment = announced.segment
         frames = self._frames_of(vip, segment)
         if (delay := segment.delay(len(frames))) > 0:
             await sleep(delay)
         if announced.is_gone:  # meanwhile; the schedule begins again when it is back
             return
-        announced.trouble = ""
+        announced.send_error = ""
         for frame in frames:
             if announced.tenure.remaining_seconds <= 0:
                 break
             try:
                 segment.send(vip.address, frame)
             except OSError as error:
-                if announced.trouble == "":
+                if announced.send_error == "":
                     _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
-                announced.trouble = f"{vip.address} cannot be announced on {segment.device.name}: {error.strerror}"
+                announced.send_error = f"{vip.address} cannot be announced on {segment.device.name}: {error.strerror}"
         self._others.announce(vip.address)
         announced.schedule.sent(current_time())
 
@@ -307,7 +313,7 @@ class ArpAnnouncer:
         return _frames(vip.address, segment.device, self._marks.own(vip.group), is_ipv6_router)
 
     def _segment(self, vip: VirtualIP, device: Device) -> Segment:
-        """Return the segment that a device leads to, opened, with the address watched."""
+        """Return the segment that an interface leads to, opened, with the address watched."""
         try:
             segment = self._segments.opened(device)
             segment.watch(vip.address)
@@ -324,32 +330,33 @@ class ArpAnnouncer:
             return
         now = current_time()
         if claim.is_probe:
-            announced.schedule.hasten(now)
+            announced.schedule.bring_forward(now)
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
             return
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
-        if is_own and claim.address in self._others:  # two of its devices lead to one network
+        if is_own and claim.address in self._others:  # two of its interfaces lead to one network
             return
         if claim.marks and not is_own and self._marks.sender(announced.vip.group, claim.marks) is not Sender.STRANGER:
-            self._doubts.cast(announced.tenure)  # it may be this node's successor
-        before, announced.rival_name = announced.rival_name, self._name_rival(announced, claim)
-        announced.rival = claim.hardware_address
+            self._unconfirmed.add(announced.tenure)  # the sender may have taken over from this node
+        before = announced.conflict_text
+        announced.conflict_text = self._describe_conflict(announced, claim)
+        announced.claimant = claim.hardware_address
         should_log, defend = announced.conflict.note_claim(now)
         self._conflict_count += not is_own
-        if should_log and not (is_own and announced.rival_name == before):
+        if should_log and not (is_own and announced.conflict_text == before):
             _logger.warning(
                 "conflict vip=%s address=%s device=%s: %s",
                 announced.vip.name,
                 announced.vip.address,
                 announced.segment.device.name,
-                announced.rival_name,
+                announced.conflict_text,
             )
         if defend and not is_own:
             announced.schedule.restart(now)
         self._make_due(announced)
 
-    def _name_rival(self, announced: Announced, claim: Claim) -> str:
+    def _describe_conflict(self, announced: Announced, claim: Claim) -> str:
         """Describe the machine that claims an address too, with a remedy where one is known."""
         who = show(claim.hardware_address)
         if own := self._devices.with_hardware_address(claim.hardware_address):
@@ -370,10 +377,10 @@ class ArpAnnouncer:
             return
         self._others.follow_devices()
         for segment in tuple(self._segments.values()):
-            led = segment.device
-            if event is not None and event.ifindex != led.ifindex and event.name != led.name:
+            known = segment.device
+            if event is not None and event.ifindex != known.ifindex and event.name != known.name:
                 continue
-            device = self._devices.device(led.ifindex) or self._devices.device_named(led.name)
+            device = self._devices.device(known.ifindex) or self._devices.device_named(known.name)
             if device is not None:
                 self._follow(segment, device)
         for announced in self._announced.values():
@@ -381,13 +388,15 @@ class ArpAnnouncer:
                 self._check_presence(announced)
 
     def _check_presence(self, announced: Announced) -> None:
-        """Check whether an address has left its device, or is back on it."""
+        """Check whether an address has left its interface, or is back on it."""
         if not self._devices.has(announced.segment.device.ifindex, announced.vip.address):
             if not announced.is_gone:
-                announced.is_gone, announced.report_gone_at = True, current_time() + _GONE_SECONDS
+                announced.is_gone = True
+                announced.report_gone_at = current_time() + _GONE_SECONDS
                 self._make_due(announced)
-        elif announced.is_gone or announced.trouble:
-            announced.is_gone, announced.report_gone_at = False, math.inf
+        elif announced.is_gone or announced.send_error:
+            announced.is_gone = False
+            announced.report_gone_at = math.inf
             self._restart_schedule(announced)
 
     def _follow(self, segment: Segment, device: Device) -> None:
@@ -395,12 +404,12 @@ class ArpAnnouncer:
         mine = [announced for announced in self._announced.values() if announced.segment is segment]
         if old.ifindex == device.ifindex:
             segment.device = device
-        else:  # another device of that name
+        else:  # another interface of that name
             for announced in mine:
                 try:
                     announced.segment = self._segment(announced.vip, device)
                 except AnnounceError as error:
-                    announced.trouble = str(error)
+                    announced.send_error = str(error)
         if device.trouble:
             return
         if old.trouble or old.hardware_address != device.hardware_address or old.ifindex != device.ifindex:

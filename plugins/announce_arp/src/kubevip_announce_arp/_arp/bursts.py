@@ -10,7 +10,7 @@ from weakref import WeakSet
 
 from anyio import Event, current_time, sleep
 
-from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_announce_arp._sizes import CHUNK_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.arp")
 
-#: A takeover comes in parts. It counts as over when no part has come for so long.
+#: A large failover arrives in several batches. It counts as finished when no batch has come for this long.
 _OVER_SECONDS = 0.05
 
-#: After each turn of frames that no client waits for, the processor is left to others for so long.
+#: The pause after each chunk of frames that no client waits for, which leaves the CPU to other tasks.
 PAUSE_SECONDS = 0.01
 
 
@@ -39,7 +39,7 @@ class Announcement(NamedTuple):
 class Bursts:
     """Sends the first frame of every address before the second of any: the first is enough for most neighbours.
 
-    :param is_wanted: returns whether a delayed announcement is still true.
+    :param is_wanted: returns whether a delayed announcement should still be sent.
     """
 
     def __init__(self, is_wanted: Callable[[Announcement], bool]) -> None:
@@ -52,22 +52,22 @@ class Bursts:
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
         """Announce addresses; return the names of the failed ones. `run` sends the second frames of a large burst."""
         refused = await _send(burst, 0, self.silenced)
-        if len(burst) <= PER_TURN:
+        if len(burst) <= CHUNK_SIZE:
             return refused | await _send(burst, 1, self.silenced)
         self._unfinished += burst
         self._has_more.set()
         return refused
 
     async def run(self) -> None:
-        """Send the second frames after each takeover, until cancelled."""
+        """Send the second frames after each failover, until cancelled."""
         while True:
             await self._has_more.wait()
             while self._has_more.is_set():
                 self._has_more = Event()
                 await sleep(_OVER_SECONDS)
             while self._unfinished and not self._has_more.is_set():
-                some = self._unfinished[:PER_TURN]
-                del self._unfinished[:PER_TURN]
+                some = self._unfinished[:CHUNK_SIZE]
+                del self._unfinished[:CHUNK_SIZE]
                 await _send([each for each in some if self._is_wanted(each)], 1, self.silenced)
                 await sleep(PAUSE_SECONDS)
 
@@ -76,8 +76,8 @@ async def _send(burst: Sequence[Announcement], number: int, silenced: Container[
     """Send the frame with this number of each announcement; return the names of the addresses for which that failed."""
     refused: set[str] = set()
     burst = [each for each in burst if number < len(each.frames)]
-    for start in range(0, len(burst), PER_TURN):
-        some = burst[start : start + PER_TURN]
+    for start in range(0, len(burst), CHUNK_SIZE):
+        some = burst[start : start + CHUNK_SIZE]
         await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in some).items()))
         # The event loop's clock is slow to read. A stall between these two readings ends tenures early, never late.
         offset = -time.monotonic() + current_time()

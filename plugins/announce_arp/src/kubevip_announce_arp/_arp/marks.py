@@ -1,7 +1,7 @@
-"""Marks in announcements: a holder adds them, and nodes on standby recognize their own cluster by them.
+"""Marks: identifiers that a holder appends to its announcements, so that standby nodes recognize their own cluster.
 
-The names of a group and an instance are no proof that it is the same cluster: two that were set up alike have the same.
-So a holder also sends a mark of its own, made of a name that only its election knows (`kubevip.abc.SupportsMarks`).
+The names of the group and the instance do not identify a cluster, because two clusters may be configured alike. So a
+holder also sends a member mark, derived from a name that only its election knows (`kubevip.abc.SupportsMarks`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Sender(enum.Enum):
 
     MEMBER = enum.auto()
     UNKNOWN = enum.auto()
-    """The sender marks the group alone: its election knows no marks, or it is older than marks of members."""
+    """The sender sent only the group's mark: its election has no member marks, or it runs an older release."""
     STRANGER = enum.auto()
 
 
@@ -30,7 +30,8 @@ class Marks:
     """The marks of one node and of the other nodes of its election."""
 
     def __init__(self, host: Host) -> None:
-        self._instance, self._members = host.instance, host.marks
+        self._instance = host.instance
+        self._members = host.marks
 
     def own(self, group: str) -> tuple[bytes, ...]:
         """Return the marks for this node's announcements: the group's, then its own if its election knows it."""

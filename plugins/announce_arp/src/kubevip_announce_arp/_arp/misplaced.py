@@ -1,4 +1,4 @@
-"""Warns of an address on a device without a subnet for it: packets arrive there, and answers leave elsewhere."""
+"""Warns about an address on an interface without a matching subnet, because replies may leave by another interface."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ if TYPE_CHECKING:
 
 
 def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
-    """Describe the fault of an address on a device that has no subnet for it; "" where all is well.
+    """Describe the fault of an address on an interface that has no subnet for it; "" where all is well.
 
-    An address that was written with its subnet brings a route along, which gives way to those of the machine itself.
+    An address that is configured with a prefix gets a route. The machine's own routes take precedence over it.
     """
     address = vip.address
     if machine.has_subnet_for(address, device):

@@ -1,7 +1,8 @@
-"""Announces an address, and answers for it, on devices that do not have it: the option `alsoOn`.
+"""Announces an address, and answers for it, on interfaces that do not have it: the option `alsoOn`.
 
-The kernel answers NDP only on the address's own device, and so it does ARP with `arp_ignore=1`. Here this process
-answers instead, and only within the tenure: one that hangs is silent without a fence.
+The kernel answers NDP only on the interface that has the address, and also ARP if `arp_ignore=1`. On the other
+interfaces this process answers instead, and only during the tenure. That needs no fence, because a hung process does
+not answer.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _INNER_NAMES = ("veth", "cali", "lxc", "cilium", "cni", "cbr", "docker", "podman
 
 @define(eq=False)
 class _Held:
-    """An address in a tenure. `listener` keeps an IPv6 address in the multicast group where neighbours ask for it."""
+    """An address in a tenure. `listener` is the socket that joins an IPv6 address's solicited-node multicast group."""
 
     address: IPAddress
     tenure: Tenure
@@ -52,7 +53,7 @@ class _Held:
 
 
 class OtherDevices:
-    """The further devices of all announced addresses.
+    """Announces and answers for addresses on their `alsoOn` interfaces.
 
     :param tasks: the instance's task group, which reads the sockets.
     :param keep_open: as in `Host`.
@@ -78,7 +79,7 @@ class OtherDevices:
     def begin(
         self, address: IPAddress, tenure: Tenure, names: tuple[str, ...], own: Device, marks: Sequence[bytes]
     ) -> None:
-        """Announce an address on these devices but its `own`, and answer for it there until `end` or another call."""
+        """Announce an address on the named interfaces except `own`, and answer for it until `end` or another call."""
         self.end(address)
         if names:
             held = self._held[address] = _Held(address, tenure, names, own.ifindex, marks)
@@ -90,7 +91,7 @@ class OtherDevices:
             self._move(held, ())
 
     def announce(self, address: IPAddress) -> None:
-        """Announce an address once more on its further devices, if it has any."""
+        """Announce an address once more on its further interfaces, if it has any."""
         if (held := self._held.get(address)) is None:
             return
         for segment in held.segments:
@@ -100,7 +101,7 @@ class OtherDevices:
                 _send(held, segment, frame)
 
     def follow_devices(self) -> None:
-        """Begin on the devices that have come or begun to work, and end on the others."""
+        """Start on the interfaces that have appeared or come up, and stop on those that have gone or are down."""
         find = cache(self._find)
         for held in self._held.values():
             if (devices := find(held.names)) != held.devices:
@@ -116,21 +117,24 @@ class OtherDevices:
             held.segments.pop().unwatch(address)
         if held.listener is not None:
             held.listener.close()
-        held.devices, held.listener = devices, None
+        held.devices = devices
+        held.listener = None
         for device in (it for it in devices if it.ifindex != held.own_index):
             try:
-                (segment := self._segments.opened(device)).watch(address)
+                segment = self._segments.opened(device)
+                segment.watch(address)
                 held.segments.append(segment)
-                if address.version == 6:  # else the network card, or a switch that reads MLD, drops the questions
+                if address.version == 6:  # otherwise the NIC, or a switch with MLD snooping, drops solicitations
                     held.listener = held.listener or socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
                     group = solicited_node(address.packed) + struct.pack("=I", device.ifindex)
                     held.listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, group)
-            except OSError as error:  # the device has gone meanwhile, or has no IPv6
+            except OSError as error:  # the interface has gone meanwhile, or has no IPv6
                 _logger.debug("no answers address=%s device=%s: %s", address, device.name, error)
         self.announce(address)
 
     def _answer(self, index: int, question: Claim) -> None:
-        held, segment = self._held.get(question.address), self._segments.get(index)
+        held = self._held.get(question.address)
+        segment = self._segments.get(index)
         if held is not None and segment is not None:
             is_router = question.address.version == 6 and is_ipv6_router(segment.device.name)
             _send(held, segment, answer(question, segment.device.hardware_address, is_router=is_router))
@@ -142,5 +146,5 @@ def _leads_outside(device: Device) -> bool:
 
 def _send(held: _Held, segment: Segment, frame: bytes) -> None:
     if held.tenure.remaining_seconds > 0:
-        with suppress(OSError):  # the device went down, and an event says when it is back
+        with suppress(OSError):  # the interface went down, and an event says when it is back
             segment.send(held.address, frame)

@@ -1,4 +1,4 @@
-"""Raw Ethernet sockets on one device. A filter in the kernel passes only frames that claim given addresses."""
+"""Raw Ethernet sockets on one interface. A filter in the kernel passes only frames that claim given addresses."""
 
 from __future__ import annotations
 
@@ -16,14 +16,30 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
 
-_SO_ATTACH_FILTER, _RCVBUFFORCE = 26, 33  # SO_*, which the socket module does not name
+# SO_*, which the socket module does not name
+_SO_ATTACH_FILTER = 26
+_SO_RCVBUFFORCE = 33
 #: Room for the announcements of thousands of addresses, which come within milliseconds: each takes a kilobyte there.
 _BUFFER_BYTES = 8 << 20
-_LOAD_WORD, _LOAD_BYTE, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x30, 0x15, 0x06  # classic BPF
-_INSTRUCTIONS = 4096  # BPF_MAXINSNS
+# classic BPF
+_LOAD_WORD = 0x20
+_LOAD_BYTE = 0x30
+_JUMP_IF_EQUAL = 0x15
+_RETURN = 0x06
+_BPF_MAXINSNS = 4096  # BPF_MAXINSNS
 _INSTRUCTION = struct.Struct("=HBBI")
 _SNAP_BYTES = 256
-_TAKE, _DROP = (_RETURN, 0, 0, _SNAP_BYTES), (_RETURN, 0, 0, 0)
+_TAKE = (_RETURN, 0, 0, _SNAP_BYTES)
+_DROP = (_RETURN, 0, 0, 0)
+# offsets in an Ethernet frame
+_ARP_SENDER = 28
+_ARP_TARGET = 38
+_IPV6_NEXT_HEADER = 20
+_ICMPV6_TYPE = 54
+_NDP_TARGET_LAST_WORD = 74
+# ICMPv6 types
+_ND_NEIGHBOR_SOLICIT = 135
+_ND_NEIGHBOR_ADVERT = 136
 
 Instruction = tuple[int, int, int, int]
 
@@ -33,20 +49,25 @@ def claims_filter(
 ) -> tuple[Instruction, ...]:
     """Return a classic BPF program that passes frames of one ethertype which may claim one of `addresses`.
 
-    ARP is judged by its sender, and by its target if it has no sender (a probe) or with `by_target`. Neighbour
-    solicitations and advertisements are judged by the last four bytes of their target. `with_marked` also passes all
-    announcements of kubevip. Programs are limited: if the addresses do not fit, every frame of the ethertype passes.
+    ARP is matched by its sender. It is matched by its target if it has no sender (a probe), or with `by_target`.
+    Neighbour solicitations and advertisements are matched by the last four bytes of their target. `with_marked` also
+    passes all announcements of kubevip. If the addresses exceed the size limit of a program, every frame that could be
+    a claim passes.
     """
-    guard = _guard(ethertype)
+    type_check = _type_check(ethertype)
     if ethertype == ETHERTYPE_ARP:
         keys = sorted({int(address) for address in addresses})
-        load: list[Instruction] = [(_LOAD_WORD, 0, 0, 28), (_JUMP_IF_EQUAL, 0, 1, 0), (_LOAD_WORD, 0, 0, 38)]
+        load: list[Instruction] = [
+            (_LOAD_WORD, 0, 0, _ARP_SENDER),
+            (_JUMP_IF_EQUAL, 0, 1, 0),
+            (_LOAD_WORD, 0, 0, _ARP_TARGET),
+        ]
         load = load[-1:] if by_target else load
     else:
         keys = sorted({int(address) & 0xFFFFFFFF for address in addresses})
-        load = [(_LOAD_WORD, 0, 0, 74)]
-    program = guard + load
-    if len(program) + 2 * len(keys) + 7 > _INSTRUCTIONS:
+        load = [(_LOAD_WORD, 0, 0, _NDP_TARGET_LAST_WORD)]
+    program = type_check + load
+    if len(program) + 2 * len(keys) + 7 > _BPF_MAXINSNS:
         return every_claim_filter(ethertype)
     for key in keys:
         program += [(_JUMP_IF_EQUAL, 0, 1, key), _TAKE]
@@ -58,15 +79,21 @@ def claims_filter(
 
 def every_claim_filter(ethertype: int) -> tuple[Instruction, ...]:
     """Return a classic BPF program that passes every frame of an ethertype which may claim an address."""
-    return (*_guard(ethertype), _TAKE)
+    return (*_type_check(ethertype), _TAKE)
 
 
-def _guard(ethertype: int) -> list[Instruction]:
+def _type_check(ethertype: int) -> list[Instruction]:
     """Drop frames that cannot claim an address: of IPv6, all but neighbour solicitations and advertisements."""
     if ethertype == ETHERTYPE_ARP:
         return []
-    is_icmp = [(_LOAD_BYTE, 0, 0, 20), (_JUMP_IF_EQUAL, 1, 0, 58), _DROP]
-    return [*is_icmp, (_LOAD_BYTE, 0, 0, 54), (_JUMP_IF_EQUAL, 2, 0, 135), (_JUMP_IF_EQUAL, 1, 0, 136), _DROP]
+    is_icmp = [(_LOAD_BYTE, 0, 0, _IPV6_NEXT_HEADER), (_JUMP_IF_EQUAL, 1, 0, socket.IPPROTO_ICMPV6), _DROP]
+    return [
+        *is_icmp,
+        (_LOAD_BYTE, 0, 0, _ICMPV6_TYPE),
+        (_JUMP_IF_EQUAL, 2, 0, _ND_NEIGHBOR_SOLICIT),
+        (_JUMP_IF_EQUAL, 1, 0, _ND_NEIGHBOR_ADVERT),
+        _DROP,
+    ]
 
 
 def open_packet_socket(
@@ -76,13 +103,13 @@ def open_packet_socket(
 
     It does not receive the frames of this machine. `with_marked` is that of `claims_filter`.
 
-    :raises OSError: when there is no such device, or no right to raw sockets.
+    :raises OSError: when there is no such interface, or no permission to use raw sockets.
     """
     kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     opened = socket.socket(socket.AF_PACKET, kind, 0)  # protocol 0: it hears nothing before it is bound
     try:
         with suppress(PermissionError):  # then a burst of announcements is not heard to its end
-            opened.setsockopt(socket.SOL_SOCKET, _RCVBUFFORCE, _BUFFER_BYTES)
+            opened.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
         attach(opened, claims_filter(ethertype, addresses, with_marked=with_marked))
         opened.bind((device, ethertype))
     except OSError:

@@ -19,39 +19,48 @@ class AnnouncementSchedule:
     ANSWER_INTERVAL = 1.0  # seconds; however many nodes ask
 
     def __init__(self, count: int, interval: float, refresh: float, now: float) -> None:
-        self._count, self._interval, self._refresh = count, interval, refresh
-        self._sent, self._sent_at = 0, -math.inf
+        self._count = count
+        self._interval = interval
+        self._refresh = refresh
+        self._sent = 0
+        self._sent_at = -math.inf
         self.due_at = now
 
     def sent(self, now: float) -> None:
         """Note that the address was announced, and set when it is due again."""
-        self._sent, self._sent_at = self._sent + 1, now
+        self._sent = self._sent + 1
+        self._sent_at = now
         self.due_at = now + self._pause()
 
-    def set_pace(self, count: int, interval: float, refresh: float) -> None:
-        """Go on with other settings, as if they had held at the last announcement."""
-        self._count, self._interval, self._refresh = count, interval, refresh
+    def set_timing(self, count: int, interval: float, refresh: float) -> None:
+        """Change the settings, as if they had already applied at the last announcement."""
+        self._count = count
+        self._interval = interval
+        self._refresh = refresh
         if self._sent:
             self.due_at = self._sent_at + self._pause()
 
     def _pause(self) -> float:
         return self._interval if self._sent < self._count else self._refresh or math.inf
 
-    def hasten(self, now: float) -> None:
-        """Make the announcement due now, because a node asks; not within ANSWER_INTERVAL of the last one."""
+    def bring_forward(self, now: float) -> None:
+        """Make the announcement due now because a node probed, but no sooner than ANSWER_INTERVAL after the last."""
         self.due_at = min(self.due_at, max(now, self._sent_at + self.ANSWER_INTERVAL))
 
     def restart(self, now: float) -> None:
         """Begin the schedule again: the address or its link is back, or the address must be defended."""
-        self._sent, self.due_at = 0, now
+        self._sent = 0
+        self.due_at = now
 
 
 class TokenBucket:
     """Lets `rate` frames per second pass, and `burst` at once."""
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
-        self._rate, self._burst = rate, burst
-        self._tokens, self._at = burst, now
+        self._rate = rate
+        self._burst = burst
+        self._tokens = burst
+        self._at = now
 
     def take_tokens(self, now: float, frames: int) -> float:
         """Take tokens for `frames` in any case; return how many seconds to wait before sending them."""
@@ -99,7 +108,7 @@ class Timetable(Generic[T]):
         self._numbers = itertools.count()
 
     def set(self, item: T, due_at: float) -> None:
-        """Make `item` due at `due_at`, in the place of any earlier time; never, if that is infinite."""
+        """Make `item` due at `due_at`, instead of any earlier time; never, if that is infinite."""
         if due_at == math.inf:
             self._due_at.pop(item, None)
             return

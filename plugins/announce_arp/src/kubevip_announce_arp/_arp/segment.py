@@ -1,4 +1,4 @@
-"""Network segments: the device that leads to each, the sockets on it, and the claims that they hear."""
+"""A network segment: its interface, the raw sockets on that interface, and the address claims that they receive."""
 
 from __future__ import annotations
 
@@ -35,27 +35,30 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.arp")
 
-#: So many frames may leave at once, or a tenth of a second's: two for each of a thousand addresses at the default rate.
-_BURST_FRAMES, _BURST_SECONDS = 256, 0.1
-_READS = 32  # frames in a row before others get a turn
-#: More frames than _READS within this time are another node that takes many addresses over. They are left to wait for
-#: as long, since this node may have its own share to raise.
+#: The size of a burst: this many frames, or those of _BURST_SECONDS if that is more. At the default rate, a burst
+#: covers two frames for each of a thousand addresses.
+_BURST_FRAMES = 256
+_BURST_SECONDS = 0.1
+_READS = 32  # frames to read before other tasks get to run
+#: More than _READS frames within this time mean that another node is taking over many addresses. Reading is then
+#: postponed by the same time, because this node may have to add its own share of the addresses.
 _DEFER_SECONDS = 0.4
-#: The pause between two turns of such frames, for other real-time work; longer if no task waits for them.
-_PAUSE_SECONDS, _IDLE_PAUSE_SECONDS = 0.001, 0.006
+#: The pause between two chunks of postponed frames, for other real-time work. It is longer if no task waits.
+_PAUSE_SECONDS = 0.001
+_IDLE_PAUSE_SECONDS = 0.006
 _ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
-_MOST_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
+_MAX_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
 _FEW = 64  # addresses that the kernel's filter is compiled for at once
 _SETTLE_SECONDS = 0.1  # for more, it is compiled when the addresses have not changed for this time
 
 
 class Segment:
-    """Sends finished frames through one device at a limited rate, and hears claims of the addresses that are watched.
+    """Sends prebuilt frames on one interface at a limited rate, and receives claims for the watched addresses.
 
     :param heard: called with every claim and every probe of a watched address by another hardware address.
     :param keep_open: as in `Host`, for the sockets: the kernel releases them slowly when a process was killed.
-    :param with_marked: hear also all announcements of kubevip on other machines.
-    :param hears_questions: hear the questions for the watched addresses instead of their claims.
+    :param with_marked: also receive all announcements of kubevip on other machines.
+    :param hears_questions: receive ARP requests and neighbour solicitations instead of claims.
     :param is_interested: while it returns False, frames are dropped unread.
     """
 
@@ -71,15 +74,17 @@ class Segment:
         is_interested: Callable[[], bool] = lambda: True,
     ) -> None:
         self.device = device
-        self._with_marked, self._is_interested = with_marked, is_interested
+        self._with_marked = with_marked
+        self._is_interested = is_interested
         self._read = read_question if hears_questions else read_claim
         self._make_filter = partial(claims_filter, with_marked=with_marked, by_target=hears_questions)
-        self._on_claim, self._keep_open = heard, keep_open
-        self._let_go: list[Callable[[], None]] = []
+        self._on_claim = heard
+        self._keep_open = keep_open
+        self._releases: list[Callable[[], None]] = []
         self.set_rate(rate)
         self._watched: dict[int, Counter[IPAddress]] = {ETHERTYPE_ARP: Counter(), ETHERTYPE_IPV6: Counter()}
         self._sockets: dict[int, socket.socket] = {}
-        self._unsettled: set[int] = set()  # ethertypes of which more is heard than is watched
+        self._unsettled: set[int] = set()  # ethertypes whose filter passes more than the watched addresses
         self._behind: set[socket.socket] = set()  # sockets in which frames were left to wait
         self._changed = Event()
         self._catching_up = Lock(fast_acquire=True)
@@ -93,20 +98,20 @@ class Segment:
     def open(self) -> None:
         """Open the sockets.
 
-        :raises OSError: when the device is gone, or raw sockets are not permitted.
+        :raises OSError: when the interface is gone, or raw sockets are not permitted.
         """
         for ethertype, addresses in self._watched.items():
             opened = self._sockets[ethertype] = open_packet_socket(
                 self.device.name, ethertype, addresses, with_marked=self._with_marked
             )
-            self._let_go.append(self._keep_open(opened.fileno()))
+            self._releases.append(self._keep_open(opened.fileno()))
 
     def close(self) -> None:
         """End `run`, and close the sockets."""
         self._scope.cancel()
 
     def watch(self, *addresses: IPAddress) -> None:
-        """Hear claims of addresses from now on, until each was unwatched as often as it was watched.
+        """Receive claims for these addresses, until `unwatch` was called for each as often as `watch`.
 
         :raises OSError: when the kernel refuses; none of them is watched then.
         """
@@ -122,14 +127,15 @@ class Segment:
         try:
             for ethertype in self._count(addresses, -1):
                 self._filter(ethertype)
-        except OSError as error:  # they are heard in vain then
+        except OSError as error:  # harmless: the filter passes too much
             _logger.debug("device=%s: the filter cannot be changed: %s", self.device.name, error)
 
     def _count(self, addresses: Iterable[IPAddress], step: int) -> set[int]:
         """Count one watcher more or less for each address; return the ethertypes of the addresses that came or went."""
         changed: set[int] = set()
         for address in addresses:
-            watched = self._watched[ethertype := ethertype_of(address)]
+            ethertype = ethertype_of(address)
+            watched = self._watched[ethertype]
             before = watched.pop(address, 0)
             if before + step > 0:
                 watched[address] = before + step
@@ -138,17 +144,17 @@ class Segment:
         return changed
 
     def set_rate(self, rate: float) -> None:
-        """Let so many frames leave in a second."""
+        """Limit sending to `rate` frames per second."""
         self._bucket = TokenBucket(rate, max(min(rate, _BURST_FRAMES), rate * _BURST_SECONDS), current_time())
 
     def delay(self, frames: int) -> float:
-        """Reserve a turn for so many frames; return the seconds until it comes."""
+        """Reserve `frames` from the rate limit; return how many seconds to wait before sending them."""
         return self._bucket.take_tokens(current_time(), frames)
 
     def send(self, address: IPAddress, frame: bytes) -> None:
         """Send one frame about `address`.
 
-        :raises OSError: when the device is off or gone.
+        :raises OSError: when the interface is off or gone.
         """
         opened = self._sockets.get(ethertype_of(address))
         if opened is None:
@@ -156,9 +162,9 @@ class Segment:
         opened.send(frame)
 
     async def run(self) -> None:
-        """Hear claims until closed; then close the sockets.
+        """Receive claims until `close` is called; then close the sockets.
 
-        They are closed in a thread, because the kernel waits some 30 ms until no processor uses them. So a segment also
+        They are closed in a thread, because the kernel waits some 30 ms until no CPU uses them. So a segment also
         stays open when nothing is announced on it any more.
         """
         opened = tuple(self._sockets.values())
@@ -170,45 +176,47 @@ class Segment:
                         tg.start_soon(self._listen, each)
         finally:
             self._sockets.clear()
-            for let_go in self._let_go:
-                let_go()
+            for release in self._releases:
+                release()
             with CancelScope(shield=True):
                 await to_thread.run_sync(close_sockets, opened)
 
     async def catch_up(self) -> None:
-        """Hear the claims that were left to wait."""
+        """Process the claims whose reading was postponed."""
         for opened in tuple(self._behind):
-            async with self._catching_up:  # twenty side by side would make each turn of the event loop long
-                await self._hear_all(opened, _PAUSE_SECONDS)
+            async with self._catching_up:  # many concurrent readers would stall the event loop
+                await self._read_all(opened, _PAUSE_SECONDS)
 
-    async def _hear_all(self, opened: socket.socket, pause_seconds: float) -> None:
-        for _ in range(_MOST_WAITING // _READS):
-            if not self.is_open or self._hear_some(opened) < _READS:
+    async def _read_all(self, opened: socket.socket, pause_seconds: float) -> None:
+        for _ in range(_MAX_WAITING // _READS):
+            if not self.is_open or self._read_some(opened) < _READS:
                 break
             await sleep(pause_seconds)
 
     async def _listen(self, opened: socket.socket) -> None:
         has_room = opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= _ROOMY_BYTES
-        count, since = 0, -math.inf
+        count = 0
+        since = -math.inf
         while True:
             await wait_readable(opened)
             if (now := current_time()) > since + _DEFER_SECONDS:
-                count, since = 0, now
-            count += self._hear_some(opened)
+                count = 0
+                since = now
+            count += self._read_some(opened)
             if count >= _READS:
                 self._behind.add(opened)
                 await sleep(_DEFER_SECONDS if has_room else 0)
-                await self._hear_all(opened, _IDLE_PAUSE_SECONDS if has_room else _PAUSE_SECONDS)
+                await self._read_all(opened, _IDLE_PAUSE_SECONDS if has_room else _PAUSE_SECONDS)
                 self._behind.discard(opened)
 
-    def _hear_some(self, opened: socket.socket) -> int:
-        """Hear a turn's worth of frames; return how many there were."""
+    def _read_some(self, opened: socket.socket) -> int:
+        """Read and process up to _READS frames; return how many there were."""
         for count in range(_READS):
             try:
                 frame = opened.recv(256)
             except BlockingIOError:
                 return count
-            except OSError as error:  # the device went down or away; netlink reports that
+            except OSError as error:  # the interface went down or away; netlink reports that
                 _logger.debug("device=%s: %s", self.device.name, error)
                 return count
             claim = self._read(frame) if self._is_interested() else None
@@ -223,7 +231,7 @@ class Segment:
     def _filter(self, ethertype: int) -> None:
         """Set the kernel's filter to pass the claims of the watched addresses.
 
-        The kernel compiles each new filter, which takes time. So nothing is compiled in a takeover, nor for each of
+        The kernel compiles each new filter, which takes time. So nothing is compiled in a failover, nor for each of
         many addresses that come or go: meanwhile the kernel passes all claims, and this class ignores the others.
         """
         if ethertype not in self._sockets:
@@ -255,23 +263,26 @@ class Segment:
 
 
 class Segments(dict[int, Segment]):
-    """The segments of one instance, by the indexes of their devices: a name may change, or become another device's.
+    """The segments of one instance, by interface index, because a name may change or pass to another interface.
 
     :param tasks: the instance's task group, which reads the sockets.
-    :param make: makes the segment of a device, not opened.
+    :param make: makes the segment of an interface, not opened.
     """
 
     def __init__(self, tasks: TaskGroup, make: Callable[[Device], Segment]) -> None:
         super().__init__()
-        self._tasks, self._make = tasks, make
+        self._tasks = tasks
+        self._make = make
 
     def opened(self, device: Device) -> Segment:
-        """Return the opened segment of a device; close the segments of earlier devices with its name.
+        """Return the opened segment of an interface; close the segments of earlier interfaces with its name.
 
-        :raises OSError: when the device is gone, or raw sockets are not permitted.
+        :raises OSError: when the interface is gone, or raw sockets are not permitted.
         """
         for index, other in tuple(self.items()):
-            if not other.is_open if index == device.ifindex else other.device.name == device.name:
+            is_closed = index == device.ifindex and not other.is_open
+            is_replaced = index != device.ifindex and other.device.name == device.name
+            if is_closed or is_replaced:
                 other.close()
                 del self[index]
         segment = self.get(device.ifindex)

@@ -1,1 +1,1 @@
-"""The kernel fence: its tables, opening and closing."""
+"""The fence: nftables rules that block a virtual IP unless its holder keeps renewing a timed key."""

@@ -1,9 +1,9 @@
-"""The fence of one instance: which groups it lets through, until when. Synchronous; runs in a thread of its own.
+"""The fence of one instance: which groups it lets through, and until when. Synchronous; runs in the kernel thread.
 
-Guarantee: no group is open after the `valid_until` it was renewed for, whatever stops the process and for how long;
-`keys.py` says how. Not guaranteed: that it is open until then. It closes early by `MARGIN_SECONDS`, and by up to a
-fifteenth of its lifetime, or a seventh of one above a second. When another program removes the tables or loads a copy
-of them, nothing is fenced until `check` or the next renewal has put them back.
+The guarantee: no group is open after the `valid_until` that it was renewed for, however long the process stops.
+`keys.py` explains how. A group may close earlier: by `MARGIN_SECONDS`, plus up to a fifteenth of its lifetime (a
+seventh if the lifetime exceeds a second). If another program removes the tables or loads a saved copy of them, nothing
+is fenced until `check` or the next renewal has restored them.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: The gates, as `renew` and `lead` know them.
+#: The names of the gates in `renew` and `lead`. A gate opens all groups that share one lease.
 GATE_NAMES = ("lease #1", "lease #2")
-#: So many groups get chains of their own from the start; the others when they are first renewed without a gate.
+#: This many groups get their own chains at once. Further groups get them when first renewed without a gate.
 GROUPS_WITH_CHAINS = 16
 _PROBE = "probe"
-#: The group of the addresses that the previous process fenced. It is never opened; no configured group can have such a
-#: name.
+#: The group for the addresses that the previous process fenced. It is never opened, and no configured group can have
+#: this name.
 _LEFT = "left #1"
 _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
 _FIRST_ORDER_SECONDS = 2.0  # a busy machine must not be taken for one without a fence
@@ -62,15 +62,18 @@ class FenceError(Exception):
 class Fence:
     """The fence of one instance of kubevip. Groups and addresses are closed until they are renewed.
 
-    :param clock: a reading in seconds of the clock that `valid_until` is given in; time.monotonic but in tests.
+    :param clock: returns the time, in seconds, on the clock of `valid_until`. Only tests replace it.
     :raises OSError: EPERM without CAP_NET_RAW.
     """
 
     def __init__(
         self, netlink: WriterSocket, orders: Orders | None = None, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._tables, self._netlink, self._clock = FenceTables(netlink.table), netlink, clock
-        self._orders, self._secret = orders or Orders(netlink, netlink.table), b""
+        self._tables = FenceTables(netlink.table)
+        self._netlink = netlink
+        self._clock = clock
+        self._orders = orders or Orders(netlink, netlink.table)
+        self._secret = b""
         self._groups = _gates()
         self._keys = Keys(self._groups, self._carry_out, clock)
         self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
@@ -78,9 +81,9 @@ class Fence:
         self._has_shared_chains = False
         self._parked: set[bytes] = set()
         self.installs = 0
-        """How often closed tables were put in place."""
+        """How often the tables were installed, which closes all groups."""
         self.restores = 0
-        """How often that was because another program had removed or changed them."""
+        """How many of those installations restored tables that another program had removed or changed."""
 
     @property
     def stops_arp(self) -> bool:
@@ -88,9 +91,9 @@ class Fence:
         return not isinstance(self._netlink, InetWriter)
 
     def inherit(self, parked: Iterable[bytes]) -> None:
-        """Begin with addresses that a process before this one fenced, and another program keeps on this machine.
+        """Start with the parked addresses that the previous process fenced.
 
-        To be called before `install`, so that this machine never says meanwhile that it has them.
+        Call this before `install`, so that this machine never answers ARP or NDP for them in between.
         """
         self._parked.update(parked)
         if self._parked:
@@ -98,7 +101,7 @@ class Fence:
             self._group_of = dict.fromkeys(self._parked, self._groups[_LEFT])
 
     def describe(self) -> dict[str, object]:
-        """Return the state that `adopt` needs to go on with the tables, JSON-compatible."""
+        """Return the JSON-compatible state that `adopt` needs to take over the tables."""
         return {
             "layout": layouts.LAYOUT,
             "groups": layouts.describe_groups(self._groups),
@@ -109,10 +112,10 @@ class Fence:
         }
 
     def adopt(self, described: Mapping[str, Any]) -> bool:
-        """Go on with the tables that a process before this one left open; return False if the tables are not these.
+        """Take over the tables that the previous process left open. Return False if they differ from `described`.
 
-        To be called in the place of `install`. An open group closes by itself when it was meant to, unless renewed.
-        After False this object is of no use.
+        Call this instead of `install`. An open group still closes at its original time unless it is renewed. After
+        False, discard this object.
 
         :raises OSError: when the kernel refuses.
         """
@@ -122,7 +125,8 @@ class Fence:
         self._groups.update(groups)
         first, second = GATE_NAMES
         if any(group.gate == groups[second].number for group in groups.values()):  # the next lease gets the first one
-            self._groups[first], self._groups[second] = groups[second], groups[first]
+            self._groups[first] = groups[second]
+            self._groups[second] = groups[first]
         self._group_of = {packed: group for group in groups.values() for packed in group.addresses}
         self._parked = layouts.read_addresses(described["parked"])
         self._has_shared_chains = described.get("has_shared_chains", layout == layouts.SHARING_LAYOUT)
@@ -149,7 +153,7 @@ class Fence:
         self._try_orders()
 
     def _write(self, clearing: Iterable[Change] | None = None) -> None:
-        """Write the tables with a new secret, so that no order from before has any effect."""
+        """Write the tables with a new secret, so that earlier orders have no effect."""
         secret = new_secret()
         changes = self._tables.install(secret)
         if self._has_shared_chains:
@@ -159,18 +163,18 @@ class Fence:
                 changes += self._tables.add_group(group.number)
         members = [(group.chains, packed) for group in self._groups.values() for packed in group.addresses]
         changes += self._tables.add_addresses(members, self._parked)
-        changes += self._tables.lead(_led(self._groups.values()))
+        changes += self._tables.lead(_gate_members(self._groups.values()))
         self._netlink.install(FAMILIES, changes, clearing)
         self._secret = secret
 
     def _try_orders(self) -> None:
-        """Send an order without effect. As the first packet in the chain `original`, it also makes copies harmless."""
+        """Send a no-op order as a test. It also initializes the chain `original`, which makes saved copies harmless."""
         self._orders.begin(self._secret)
         if not self._orders.carry_out([order(DELETE_KEY, CLOSED, 0)], _FIRST_ORDER_SECONDS):
             raise OSError(errno.ETIME, "its packets on lo do not arrive (ip link set lo up arp on)")
 
     def probe(self, sleep: Callable[[float], None] = time.sleep) -> None:  # noqa: TID251 at start, in its own thread
-        """Open a dummy group, and see its keys run out.
+        """Test the kernel: open a dummy group, and verify that its keys expire.
 
         :raises FenceError: when they do not.
         :raises OSError: when the kernel lacks something.
@@ -188,9 +192,9 @@ class Fence:
             raise FenceError("an element of a timed set does not run out")
 
     def add(self, members: Iterable[tuple[str, bytes]]) -> None:
-        """Fence addresses (4 or 16 bytes; empty: none yet), each with a group. Nothing passes until it is renewed.
+        """Add addresses (4 or 16 bytes) to their groups. An empty address only creates the group.
 
-        An address of another group leaves that one in the same transaction.
+        A new group is closed until it is renewed. An address that was in another group moves in one transaction.
 
         :raises OSError: when the kernel refuses.
         """
@@ -213,14 +217,15 @@ class Fence:
                     if packed not in new:
                         old.append((former.chains, packed))
                 group.addresses.add(packed)
-                self._group_of[packed], new[packed] = group, group.chains
+                self._group_of[packed] = group
+                new[packed] = group.chains
         changes += self._tables.remove_addresses(old, self._parked)
         changes += self._tables.add_addresses([(chains, packed) for packed, chains in new.items()], self._parked)
         if changes:
             self._commit(changes)
 
     def park(self, changes: Mapping[bytes, bool]) -> None:
-        """Let packets to addresses pass that another program keeps on this machine (True), or not any more (False).
+        """Mark addresses as parked (True) or no longer parked (False). Packets to a parked address always pass.
 
         This machine still answers ARP and NDP for such an address only while its group is open.
 
@@ -231,8 +236,8 @@ class Fence:
         self._parked.difference_update(packed for packed, is_parked in changes.items() if not is_parked)
         changed = self._parked ^ before
         fenced = [(group.chains, packed) for group in self._groups.values() for packed in changed & group.addresses]
-        passing = [member for member in fenced if member[1] in self._parked]
-        stopped = [member for member in fenced if member[1] not in self._parked]
+        passing = [(chains, packed) for chains, packed in fenced if packed in self._parked]
+        stopped = [(chains, packed) for chains, packed in fenced if packed not in self._parked]
         if fenced:
             try:
                 self._commit(self._tables.let_packets_pass(passing) + self._tables.stop_packets(stopped))
@@ -241,7 +246,7 @@ class Fence:
                 raise
 
     def lead(self, gates: Mapping[str, str]) -> None:
-        """Let groups pass whenever a gate does, one of `GATE_NAMES`, which is then renewed for all: {group: gate}.
+        """Attach groups to gates, given as {group: one of `GATE_NAMES`}. Renewing a gate then opens all its groups.
 
         :raises OSError: when the kernel refuses. Then nothing is opened or renewed until these groups are closed.
         """
@@ -256,7 +261,7 @@ class Fence:
             return
         self.add((name, b"") for name in new)
         self.close(name for name in new if self._groups[name].gate is not None or self._groups[name].guard_ends_by)
-        self._unclosed = new.keys()  # after an error the kernel may have tied them all the same
+        self._unclosed = new.keys()  # after an error, the kernel may have attached them anyway
         self._set_gates(new)
         self._unclosed = ()
 
@@ -281,7 +286,7 @@ class Fence:
             self._commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
-        """Let each group through until its time; a time that is too near, or past, closes it.
+        """Keep each group open until its time. A time that is past, or too near, closes the group.
 
         :param until: the time for each group by name; unknown groups are ignored.
         :param longest_seconds: no group is open for longer.
@@ -296,7 +301,7 @@ class Fence:
         return self._keys.renew(until, longest_seconds)
 
     def close(self, names: Iterable[str]) -> None:
-        """Let no packet through for these groups any more, whichever key or gate opened them.
+        """Close these groups, whichever key or gate opened them.
 
         :raises OSError: when the kernel refuses. Then nothing is opened or renewed until these groups are closed.
         """
@@ -308,16 +313,16 @@ class Fence:
         self._unclosed = ()
 
     def check(self) -> None:
-        """Put the tables back, closed, if another program removed, replaced or changed them. Cheap otherwise.
+        """Restore the tables, closed, if another program removed, replaced or changed them. Otherwise this is cheap.
 
         :raises OSError: when the kernel refuses.
         """
         self._restore()
 
     def remove(self) -> None:
-        """Remove the tables; where another program keeps a fenced address on this machine leave them closed.
+        """Remove the tables. If a fenced address is parked on this machine, leave closed tables instead.
 
-        Without them this machine would say that it has the address, beside the one that holds it.
+        Without the tables this machine would answer ARP or NDP for the parked address, in addition to its holder.
 
         :raises OSError: when the kernel refuses.
         """
@@ -331,7 +336,7 @@ class Fence:
             self._netlink.commit(self._tables.remove())
 
     def descriptors(self) -> list[int]:
-        """Return the descriptors of the fence's sockets; the kernel takes its time to close them."""
+        """Return the file descriptors of the fence's sockets, which the kernel is slow to close."""
         return [sock.fileno() for sock in (self._netlink, *self._orders.sockets)]
 
     def close_sockets(self) -> None:
@@ -340,7 +345,7 @@ class Fence:
         self._netlink.close()
 
     def _close_again(self) -> None:
-        """Close the groups that the kernel refused to close; if it refuses again, make new tables, which are closed."""
+        """Retry closing the groups that the kernel refused to close. If that fails too, install new, closed tables."""
         try:
             self.close(self._unclosed)
         except OSError:
@@ -356,16 +361,16 @@ class Fence:
             self._unclosed = ()
 
     def _set_gates(self, gates: Mapping[str, int | None]) -> None:
-        """Assign these groups to gates, or to none (None); also in new tables if the old ones are gone.
+        """Attach these groups to gates, or detach them (None). If the tables are gone, the new ones get the change.
 
-        After an error a group counts as tied to the gate that it had or was to get, so that `close` unties it.
+        After an error, a group counts as attached to its old or its new gate, so that `close` detaches it.
         """
         groups = [self._groups[name] for name in gates]
         before = [group.gate for group in groups]
-        orders = [order(LEAVE_GATE, number, GATES.index(gate)) for number, gate in _led(groups)]
+        orders = [order(LEAVE_GATE, number, GATES.index(gate)) for number, gate in _gate_members(groups)]
         for group, gate in zip(groups, gates.values(), strict=True):
             group.gate = gate
-        orders += [order(JOIN_GATE, number, GATES.index(gate)) for number, gate in _led(groups)]
+        orders += [order(JOIN_GATE, number, GATES.index(gate)) for number, gate in _gate_members(groups)]
         changes = self._redirect(group for group in groups if not group.has_chains)
         try:
             if self._carry_out(orders) and changes:
@@ -392,11 +397,11 @@ class Fence:
             raise
 
     def _redirect(self, groups: Iterable[FencedGroup]) -> list[Change]:
-        """Return the changes that lead the addresses of groups to the chains that these use now."""
+        """Return the changes that point the addresses of groups at the chains that the groups use now."""
         return self._tables.redirect([(it.chains, packed) for it in groups for packed in it.addresses], self._parked)
 
     def _commit(self, changes: Sequence[Change]) -> None:
-        """Make changes that the groups have already; where the tables are not as expected, put them back, closed."""
+        """Commit changes that `_groups` already reflects. If the tables are not as expected, restore them, closed."""
         try:
             self._netlink.commit(changes)
         except OSError as error:
@@ -404,7 +409,7 @@ class Fence:
                 raise
 
     def _carry_out(self, orders: Sequence[bytes]) -> bool:
-        """Return True when the kernel has carried out all orders; else put new tables in place, closed."""
+        """Send orders, and return True if the kernel executed all. Otherwise install new, closed tables."""
         if self._orders.carry_out(orders):
             return True
         if not self._restore():
@@ -413,7 +418,7 @@ class Fence:
         return False
 
     def _restore(self) -> bool:
-        """Put the tables back, closed, unless they are intact; return whether that was needed."""
+        """Install new, closed tables unless the existing ones are intact; return whether that was needed."""
         if self._is_intact():
             return False
         self.install()
@@ -433,7 +438,7 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
     return [key for elements in listed for key in keys_of(elements)]
 
 
-def _led(groups: Iterable[FencedGroup]) -> list[tuple[int, int]]:
+def _gate_members(groups: Iterable[FencedGroup]) -> list[tuple[int, int]]:
     """Return the number and the gate of each group that has both chains and a gate."""
     return [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
 

@@ -1,7 +1,7 @@
-"""Finds out which part of nf_tables a kernel lacks, and writes the fence of a kernel without the family `arp`.
+"""Detects which nf_tables feature a kernel lacks, and writes a reduced fence if it only lacks the family `arp`.
 
-That fence is the table `inet` alone. It stops all packets to an address and neighbour discovery, but not ARP. So the
-node takes the precautions of an unfenced one, too.
+The reduced fence has only the `inet` table. It blocks neighbour discovery and all IP packets to an address, but not
+ARP. So the node also takes the precautions of a node without a fence.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 ARP_OPTION = "CONFIG_NF_TABLES_ARP"
 
-#: The options of the kernel that the fence needs, each with a family and rules that need nothing else.
+#: The kernel options that the fence needs, each with a family and test rules that need only this option.
 _NEEDS: Sequence[tuple[str, int, Sequence[bytes]]] = (
     ("CONFIG_NF_TABLES_INET", INET, ()),
     ("CONFIG_NFT_HASH", INET, (translation.load_meta(0, nft.META_MARK) + translation.digest(0, 0, 4, 2, 1),)),
@@ -68,4 +68,6 @@ class InetWriter(WriterSocket):
 
     def is_intact(self, sizes: Callable[[], Sizes] = dict) -> bool:
         """See `WriterSocket.is_intact`."""
-        return super().is_intact(lambda: {place: size for place, size in sizes().items() if place[0] == INET})
+        return super().is_intact(
+            lambda: {(family, name): size for (family, name), size in sizes().items() if family == INET}
+        )

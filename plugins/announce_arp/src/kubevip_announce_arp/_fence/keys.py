@@ -2,8 +2,9 @@
 
 **The guarantee.** No stop of the process, at any instruction and for any time, leaves a group open after its lease.
 
-**The difficulty.** The kernel takes a lifetime, and not an end. A process that stops between computing a lifetime and
-sending it, or an order that waits in the kernel, starts that lifetime too late. No single write is safe.
+**The difficulty.** The kernel accepts a lifetime, not an end time. The lifetime starts too late if the process stops
+between computing and sending it, or if the order (the control packet that writes a key) waits in the kernel. So no
+single write is safe.
 
 **The protocol.** A group has two keys, and passes only while *both* are alive. One of them is its *guard*: it is known
 to be absent or to end within the lease, and no order for it is under way. The other one, the *spare*, may be anything.
@@ -35,9 +36,9 @@ from kubevip_announce_arp._fence.tables import CLOSED, DELETE_KEY, LIFETIMES_MS,
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-#: How much earlier than asked a key ends at least: the kernel's rounding, and room for an order that takes its time.
+#: The minimum by which a key expires early. It covers the kernel's rounding and a slow order.
 MARGIN_SECONDS = 2 * TICK_SECONDS + 0.002
-#: No key lives longer, so that a tenure without an end is renewed as well.
+#: The maximum lifetime of a key. So even a tenure without an end has to be renewed.
 LONGEST_SECONDS = 5.0
 _TRIES = 3
 
@@ -55,18 +56,19 @@ class FencedGroup:
     guard: int = 0
     """Which of the two keys is the guard: 0 or 1."""
     guard_ends_by: float = 0.0
-    """When the guard has ended at the latest; 0: the group is closed."""
+    """The latest time at which the guard key expires; 0 if the group is closed."""
     open_until: float = 0.0
     """Until when both keys are alive, give or take a tick."""
 
     @property
     def chains(self) -> int:
-        """The number of the chains that its addresses lead to."""
+        """The number of the chains that the group's addresses jump to."""
         return self.number if self.has_chains else self.gate or CLOSED
 
     def note_closed(self) -> None:
         """Note that both keys are gone."""
-        self.guard_ends_by = self.open_until = 0.0
+        self.guard_ends_by = 0.0
+        self.open_until = 0.0
 
 
 class Renewal(NamedTuple):
@@ -79,8 +81,8 @@ class Renewal(NamedTuple):
 class Keys:
     """Renews and closes the keys of `groups`. Its methods raise OSError when the kernel refuses.
 
-    :param carry_out: returns True when the kernel has confirmed all of some orders; else replaces the tables by closed
-        ones, and returns False.
+    :param carry_out: sends orders, and returns True if the kernel confirmed all. Otherwise it installs new, closed
+        tables, and returns False.
     """
 
     def __init__(
@@ -89,7 +91,9 @@ class Keys:
         carry_out: Callable[[Sequence[bytes]], bool],
         clock: Callable[[], float],
     ) -> None:
-        self._groups, self._carry_out, self._clock = groups, carry_out, clock
+        self._groups = groups
+        self._carry_out = carry_out
+        self._clock = clock
 
     def renew(self, until: Mapping[str, float], longest_seconds: float) -> Renewal:
         """Keep each group open until its time, for `longest_seconds` at most; see `Fence.renew`."""
@@ -98,7 +102,8 @@ class Keys:
         lapsed: set[str] = set()
         slack = 0.0
         for _ in range(_TRIES):
-            began, lifetimes = self._clock(), dict[str, int]()
+            began = self._clock()
+            lifetimes = dict[str, int]()
             for name in groups.keys() - opened:
                 ms = lifetime_ms(min(until[name] - began - slack - MARGIN_SECONDS, longest_seconds))
                 if ms and _gains_nothing(groups[name], began + ms / 1000, until[name]):
@@ -111,7 +116,7 @@ class Keys:
                 opened.clear()
                 continue
             now = self._clock()  # step 2
-            slack = 2 * (now - began)  # should this have taken too long, the next try expects it
+            slack = 2 * (now - began)  # if this attempt took too long, the next one allows for that
             for name, ms in lifetimes.items():
                 groups[name].open_until = min(groups[name].open_until, began + ms / 1000)
             sound = {name: ms for name, ms in lifetimes.items() if ends_by(now, ms) <= until[name]}
@@ -135,7 +140,7 @@ class Keys:
         return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
 
     def close(self, names: Iterable[str]) -> bool:
-        """Delete both keys of these groups; return False if that took new tables, which are closed for all."""
+        """Delete both keys of these groups. Return False if the tables had to be replaced, which closes all groups."""
         groups = [self._groups[name] for name in names]
         is_done = self._carry_out([order(DELETE_KEY, group.number, slot) for group in groups for slot in (0, 1)])
         for group in groups:
@@ -153,11 +158,11 @@ def ends_by(now: float, lifetime_ms: int) -> float:
 
 
 def lifetime_ms(seconds: float) -> int:
-    """Return the longest lifetime that the tables offer within so many seconds; 0 when there is none."""
+    """Return the longest lifetime that the tables offer and that does not exceed `seconds`; 0 if there is none."""
     shorter = bisect_right(LIFETIMES_MS, seconds * 1000)
     return LIFETIMES_MS[shorter - 1] if shorter else 0
 
 
 def _gains_nothing(group: FencedGroup, new_end: float, until: float) -> bool:
-    """Return whether a group is open for as long already. Of a thousand leases most are unchanged at a renewal."""
+    """Return whether a group is already open for that long. With many leases, most are unchanged at a renewal."""
     return new_end <= group.open_until + TICK_SECONDS and group.guard_ends_by <= until

@@ -1,6 +1,6 @@
-"""The fence as a process describes it to its successor in an upgrade, and the tables of earlier releases.
+"""Describes the fence to the next process in an upgrade, and converts the tables of earlier releases.
 
-A release replaces the tables of a layout that it does not know by closed ones, and takes its addresses anew.
+A release that does not know a table layout installs new, closed tables, and adds its addresses again.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from attrs import asdict, fields_dict
 from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, FencedGroup, ends_by
 from kubevip_announce_arp._fence.tables import FAMILIES, TICK_SECONDS, flag_device, key_in_set
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import uapi
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -19,15 +20,18 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._fence.tables import FenceTables
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
-#: Transactions renewed the first two layouts; the second has shared chains. Orders renew the third.
-FIRST_LAYOUT, SHARING_LAYOUT, LAYOUT = 1, 2, 3
-#: The key of the addresses in a handover. A release that replaces the tables must find none, and takes them off first.
+#: Layouts 1 and 2 are renewed by transactions, and layout 2 adds shared chains. Layout 3 is renewed by orders.
+FIRST_LAYOUT = 1
+SHARING_LAYOUT = 2
+LAYOUT = 3
+#: The handover key under which each layout lists its addresses. A release that does not know the layout must not find
+#: the addresses, so that it removes them before it replaces the tables.
 PLACES_KEYS: Mapping[object, str] = {
     FIRST_LAYOUT: "places",
     SHARING_LAYOUT: "places_by_shared_chains",
     LAYOUT: "places_by_orders",
 }
-#: The time that the transaction of `copy_keys` may take; the keys end so much earlier than the old ones.
+#: The time allowed for the transaction of `copy_keys`. The new keys expire this much earlier than the old ones.
 _COPY_SECONDS = 1.0
 
 
@@ -55,16 +59,17 @@ def copy_keys(
     netlink: NftablesSocket,
     clock: Callable[[], float],
 ) -> bool:
-    """Give the open groups in tables of an earlier layout two keys; return whether these end before the old key.
+    """Give each open group of an earlier layout two keys. Return whether they all expire before the old key.
 
-    No rule looks at them yet. So the clock tells whether they are in time before they open anything, as in a renewal.
+    No rule uses the new keys yet. So, as in a renewal, the clock shows whether they are safe before they open anything.
 
     :raises OSError: when the kernel refuses.
     """
     old_ends: dict[str, float] = {}
     for name, group in described.items():
         if group["slot"] is not None and group["is_settled"]:
-            key, now = key_in_set(group["number"], group["slot"]), clock()
+            key = key_in_set(group["number"], group["slot"])
+            now = clock()
             left = min(netlink.seconds_left(family, tables.name, "alive", key) for family in FAMILIES)
             old_ends[name] = now + left - TICK_SECONDS
     began = clock()
@@ -73,18 +78,21 @@ def copy_keys(
     netlink.commit(tables.add_keys({groups[name].number: ms for name, ms in lifetimes.items()}))
     now = clock()
     for name, ms in lifetimes.items():
-        groups[name].open_until, groups[name].guard_ends_by = began + ms / 1000, ends_by(now, ms)
+        groups[name].open_until = began + ms / 1000
+        groups[name].guard_ends_by = ends_by(now, ms)
     return all(groups[name].guard_ends_by <= old_ends[name] for name in lifetimes)
 
 
 def clear_earlier_tables(table: str) -> list[nft.Change]:
-    """Return the changes that leave only those parts of earlier tables which today's have, too."""
-    name = nft.text(1, table)
+    """Return the changes that delete the parts of earlier layouts that the current layout does not have."""
+    name = nft.text(uapi.NFTA_RULE_TABLE, table)
     changes = [nft.Change(family, nft.DELRULE, 0, name) for family in FAMILIES]
     for family in FAMILIES:
         changes += (
-            nft.Change(family, nft.DELSET, 0, name + nft.text(2, it)) for it in ("alive", "active", "led0", "led1")
+            nft.Change(family, nft.DELSET, 0, name + nft.text(uapi.NFTA_SET_NAME, it))
+            for it in ("alive", "active", "led0", "led1")
         )
     return changes + [
-        nft.Change(nft.INET, nft.DELSETELEM, 0, name + nft.text(2, it)) for it in ("link6", "linktarget6")
+        nft.Change(nft.INET, nft.DELSETELEM, 0, name + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, it))
+        for it in ("link6", "linktarget6")
     ]

@@ -1,7 +1,8 @@
-"""Sends orders to both tables of a fence, and waits until the kernel has carried them out. Standard library only.
+"""Sends orders to both tables of a fence, and waits until the kernel has executed them. Standard library only.
 
-Each table counts the orders that it has carried out, and the fence counts those that it has sent. Reading a counter is
-no transaction, and waits for none.
+An order is a control packet on `lo` that makes a rule change a set (`kubevip_netfilter.nftables_orders`). Each table
+counts the orders that it has executed, and this module compares that counter with the number sent. Reading a counter is
+not a transaction, and does not wait for one.
 """
 
 from __future__ import annotations
@@ -10,11 +11,12 @@ import struct
 import time
 
 from kubevip_announce_arp._fence.tables import DONE, FAMILIES
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attributes_of
 from kubevip_netfilter.nftables import expressions_of
 from kubevip_netfilter.nftables_sender import OrderSocket
 
-TYPE_CHECKING = False  # the module typing is not worth its memory in a will
+TYPE_CHECKING = False  # importing typing would cost too much memory in a cleanup action
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
@@ -22,15 +24,15 @@ if TYPE_CHECKING:
 
 #: After this time an order counts as lost. The kernel nearly always carries it out within `send`; under load it leaves
 #: the frame to ksoftirqd, and drops it when netdev_max_backlog (1,000) frames wait.
-PATIENCE_SECONDS = 0.05
+TIMEOUT_SECONDS = 0.05
 _FIRST_PAUSE_SECONDS = 0.00005
 _AT_ONCE = 128
 
 
 class Orders:
-    """The way by which orders reach the tables called `table`.
+    """Sends orders to the tables called `table`.
 
-    :param families: those of the tables.
+    :param families: the nftables families of these tables.
     :raises OSError: EPERM without CAP_NET_RAW.
     """
 
@@ -38,26 +40,29 @@ class Orders:
         self,
         netlink: NftablesSocket,
         table: str,
-        sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 in the fence's own thread, or in a will
+        sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 in the fence's own thread, or in the keeper
         open_socket: Callable[[int], OrderSocket] = OrderSocket,
         families: Sequence[int] = FAMILIES,
     ) -> None:
-        self._netlink, self._table, self._sleep = netlink, table, sleep
+        self._netlink = netlink
+        self._table = table
+        self._sleep = sleep
         self._families = families
         self.sockets = [open_socket(family) for family in families]
         self._sent: Sequence[int | None] | None = None  # by family; None: an order may be under way
 
     def begin(self, secret: bytes) -> None:
-        """Send all further orders to the tables that have this secret, and to which no order is under way."""
+        """Send all further orders to the tables that have this secret. No order to them may be in flight."""
         for sock in self.sockets:
             sock.use(secret)
         counted = self._count()
         self._sent = None if None in counted else counted
 
-    def carry_out(self, orders: Sequence[bytes], patience_seconds: float = PATIENCE_SECONDS) -> bool:
+    def carry_out(self, orders: Sequence[bytes], timeout_seconds: float = TIMEOUT_SECONDS) -> bool:
         """Return whether both tables have carried out all orders. After one failure nothing is sent until `begin`."""
         for start in range(0, len(orders), _AT_ONCE):
-            sent, self._sent = self._sent, None
+            sent = self._sent
+            self._sent = None
             if sent is None:
                 return False
             some = orders[start : start + _AT_ONCE]
@@ -68,7 +73,7 @@ class Orders:
             except OSError:
                 return False
             sent = [(count or 0) + len(some) for count in sent]
-            if not self._wait_for(sent, patience_seconds):
+            if not self._wait_for(sent, timeout_seconds):
                 return False
             self._sent = sent
         return True
@@ -78,11 +83,11 @@ class Orders:
         for sock in self.sockets:
             sock.close()
 
-    def _wait_for(self, sent: Sequence[int | None], patience_seconds: float) -> bool:
-        """Pauses are counted, and not the clock: a process that was frozen looks once more."""
+    def _wait_for(self, sent: Sequence[int | None], timeout_seconds: float) -> bool:
+        """Wait for the counters. This counts pauses, not time, so that a process that was frozen checks once more."""
         pause = _FIRST_PAUSE_SECONDS
         while (counted := self._count()) != sent:
-            if None in counted or pause > patience_seconds:
+            if None in counted or pause > timeout_seconds:
                 return False
             self._sleep(pause)
             pause *= 2
@@ -96,5 +101,5 @@ class Orders:
         for rule in reversed(self._netlink.rules(family, self._table, DONE)):
             for name, attributes in expressions_of(rule):
                 if name == b"counter":
-                    return int(struct.unpack("!Q", attributes_of(attributes, 0)[2])[0])
+                    return int(struct.unpack("!Q", attributes_of(attributes, 0)[uapi.NFTA_COUNTER_PACKETS])[0])
         return None

@@ -1,21 +1,22 @@
-"""The tables of a fence, every change of them, and the orders that they take. Pure, standard library only.
+"""Encodes the tables of a fence, all changes to them, and their orders. Pure, standard library only.
 
-A fence is two tables of one name, `arp NAME` and `inet NAME`. In each
+A fence consists of two tables with one name, `arp NAME` and `inet NAME`. They contain:
 
     map  group4, group6, target6   address -> goto the chain of its group
-    map  link6, linktarget6        the same for link-local addresses, each with its device
+    map  link6, linktarget6        the same for link-local addresses, each with its interface
     set  open                      the two keys of each open group; they time out, and `keys.py` says how
     set  led                       groups that a gate opens, each with its gate
     chain g<N>, n<N>               pass while both keys of group N, or of a gate that opens it, are alive; else drop
     chain orders                   changes `open` and `led` when an order arrives; `done` counts the orders
 
-Transactions add and remove addresses and chains. Orders open, renew and close: they are packets on `lo`, which wait for
-no other program and disturb none (`kubevip_netfilter.nftables_orders`). A saved copy of the tables drops nothing
-(`kubevip_netfilter.nftables_writer`).
+Transactions add and remove addresses and chains. Orders open, renew and close groups. An order is a control packet on
+`lo`, so it neither waits for other programs nor disturbs them (`kubevip_netfilter.nftables_orders`). A saved copy of
+the tables drops no packets (`kubevip_netfilter.nftables_writer`).
 
-Where one lease holds a thousand groups, a gate opens all of them: it has two keys as a group has, and a renewal is that
-of one group. The kernel goes through all chains at each transaction, so most of a thousand groups have none. Their
-addresses lead to shared chains: those of their gate, or closed ones. It takes a transaction to move them there.
+If one lease covers a thousand groups, one gate opens all of them. A gate has two keys like a group, and costs as much
+to renew as one group. The kernel validates all chains in each transaction, so most of these groups have no chains of
+their own. Their addresses jump to shared chains instead: either those of their gate, or closed ones. Moving an address
+between chains takes a transaction.
 
 Every rule and set is one that nft(8) can list and load again, from version 1.0.6 on.
 """
@@ -32,6 +33,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import nftables_sets as sets
+from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attribute
 from kubevip_netfilter.nftables import ARP, INET, Change
 from kubevip_netfilter.nftables_orders import is_order, load_word
@@ -45,15 +47,19 @@ if TYPE_CHECKING:
 _Memberships = dict[int, tuple[tuple[int, str, str], ...]]
 
 FAMILIES = (ARP, INET)
-#: The numbers of the gates: two, since a new lease may begin before the last group of the one before is closed.
+#: The numbers of the gates. There are two, because a new lease may begin while the old lease still has open groups.
 GATES = (1 << 30, (1 << 30) + 1)
 #: The number of the shared chains that let nothing pass.
 CLOSED = (1 << 30) + 2
 PRIORITY = -400  # before raw, defragmentation, connection tracking and any destination NAT
-OPEN, LED, ORDERS, DONE = "open", "led", "orders", "done"
+OPEN = "open"
+LED = "led"
+ORDERS = "orders"
+DONE = "done"
 
-#: One jiffy of the kernel in seconds: 1, 4 or 10 ms. Lifetimes are counted in it.
-TICK_SECONDS = time.clock_getres(6)  # CLOCK_MONOTONIC_COARSE, which the time module does not name
+_CLOCK_MONOTONIC_COARSE = 6  # the time module does not name it
+#: One jiffy of the kernel in seconds: 1, 4 or 10 ms. The kernel counts lifetimes in jiffies.
+TICK_SECONDS = time.clock_getres(_CLOCK_MONOTONIC_COARSE)
 #: The timeout of the set `open`: longer than an upgrade keeps the fence open.
 _LONGEST_MS = 45_000
 
@@ -68,21 +74,33 @@ def _lifetimes_ms() -> Iterator[int]:
 #: The lifetimes that an order can give a key. A rule's timeout is a constant, so each lifetime takes a rule.
 LIFETIMES_MS = tuple(_lifetimes_ms())
 #: The other orders.
-DELETE_KEY, JOIN_GATE, LEAVE_GATE = 0, 1, 2
+DELETE_KEY = 0
+JOIN_GATE = 1
+LEAVE_GATE = 2
 
-#: Is added to the number of a device. nft would list the plain number as a name, and refuse the whole saved firewall
-#: at a boot, before that device exists.
+#: A bit that is set in every stored interface index. nft would list a plain index as an interface name, and would then
+#: refuse the whole saved firewall at boot, before that interface exists.
 _DEVICE_FLAG = 1 << 30
 
 ARP_REQUEST = b"\0\1"
-ARP_SENDER, ARP_TARGET, ARP_OPERATION = 14, 24, 6  # offsets for Ethernet and IPv4 (RFC 826)
-IPV4, IPV6, ICMPV6 = b"\x02", b"\x0a", b"\x3a"
-SOLICITATION, ADVERTISEMENT = b"\x87", b"\x88"  # RFC 4861 4.3, 4.4
-_SOURCE6, _DESTINATION6 = 8, 24
+# offsets for Ethernet and IPv4 (RFC 826)
+ARP_SENDER = 14
+ARP_TARGET = 24
+ARP_OPERATION = 6
+IPV4 = b"\x02"
+IPV6 = b"\x0a"
+ICMPV6 = b"\x3a"
+# RFC 4861 4.3, 4.4
+SOLICITATION = b"\x87"
+ADVERTISEMENT = b"\x88"
+# offsets in the IP header
+_DESTINATION4 = 16
+_SOURCE6 = 8
+_DESTINATION6 = 24
 
 
 def _is_icmpv6(kind: bytes) -> bytes:
-    """Return the expressions that go on only with an ICMPv6 message of one type."""
+    """Return the expressions that match only ICMPv6 messages of one type."""
     return (
         nft.meta_is(nft.META_NFPROTO, IPV6)
         + nft.meta_is(nft.META_L4PROTO, ICMPV6)
@@ -92,13 +110,14 @@ def _is_icmpv6(kind: bytes) -> bytes:
 
 
 def _goes_by_link(name: str, device: int, offset: int) -> bytes:
-    """Apply the verdict that a map has for a packet's device and one of its addresses of IPv6."""
+    """Apply the verdict that a map has for a packet's interface and one of its addresses of IPv6."""
     loads = nft.load_with_device(device, nft.NETWORK, offset, 16, flag=_DEVICE_FLAG)
     return loads + nft.goes_by_device(name)
 
 
 _RULES_IN = {
-    # A claim (the sender is a VIP) passes, or a follower that is a client never learns who the new holder is.
+    # A claim (its sender is a virtual IP) always passes. Otherwise a standby node that is also a client would never
+    # learn the new holder.
     ARP: (
         nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.is_in("claims") + nft.verdict(nft.ACCEPT),
         nft.load(nft.NETWORK, ARP_OPERATION, 2)
@@ -107,15 +126,15 @@ _RULES_IN = {
         + nft.goes_by("group4"),
     ),
     INET: (
-        nft.meta_is(nft.META_NFPROTO, IPV4) + nft.load(nft.NETWORK, 16, 4) + nft.goes_by("group4"),
+        nft.meta_is(nft.META_NFPROTO, IPV4) + nft.load(nft.NETWORK, _DESTINATION4, 4) + nft.goes_by("group4"),
         nft.meta_is(nft.META_NFPROTO, IPV6) + nft.load(nft.NETWORK, _DESTINATION6, 16) + nft.goes_by("group6"),
         nft.meta_is(nft.META_NFPROTO, IPV6) + _goes_by_link("link6", nft.META_IIF, _DESTINATION6),
     ),
 }
-# The unprompted packets of a host with the address would win back its neighbours: an ARP request that names the VIP as
-# its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
-# Linux advertises its own address from that address (ndisc_send_na), so the source tells. The target would tell too,
-# but nft 1.0.6 cannot load a rule that looks it up.
+# A host that still has the address would win back its neighbours with the packets that it sends by itself. These are
+# ARP requests whose sender is the virtual IP (one TCP retransmission can cause one), and neighbour solicitations and
+# advertisements. Linux sends an advertisement from the advertised address (ndisc_send_na), so the rule matches the
+# source. Matching the target would work too, but nft 1.0.6 cannot load such a rule.
 _RULES_OUT = {
     ARP: (nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.goes_by("group4"),),
     INET: tuple(
@@ -128,20 +147,25 @@ _RULES_OUT = {
     ),
 }
 _BASE_CHAINS = {
-    ARP: (("input", 0, _RULES_IN[ARP]), ("output", 1, _RULES_OUT[ARP])),
-    INET: (("prerouting", 0, _RULES_IN[INET]), ("output", 3, _RULES_OUT[INET])),
+    ARP: (("input", uapi.NF_ARP_IN, _RULES_IN[ARP]), ("output", uapi.NF_ARP_OUT, _RULES_OUT[ARP])),
+    INET: (
+        ("prerouting", uapi.NF_INET_PRE_ROUTING, _RULES_IN[INET]),
+        ("output", uapi.NF_INET_LOCAL_OUT, _RULES_OUT[INET]),
+    ),
 }
 #: The base chain whose first rule takes the orders.
 TAKES_ORDERS = {ARP: "input", INET: "output"}
 
-# By the size of a key: family, map or set, and the first letter of the chain it leads to.
+# The sets that hold an address, by the size of its key: family, name, and the first letter of the target chain.
 _ANSWERS: _Memberships = {
     4: ((ARP, "claims", ""), (ARP, "group4", "g")),
     16: ((INET, "target6", "n"),),
     20: ((INET, "linktarget6", "n"),),
 }
 _PACKETS: _Memberships = {4: ((INET, "group4", "g"),), 16: ((INET, "group6", "g"),), 20: ((INET, "link6", "g"),)}
-_ANSWER_MAPS: _Memberships = {size: tuple(it for it in found if it[2]) for size, found in _ANSWERS.items()}
+_ANSWER_MAPS: _Memberships = {
+    size: tuple((family, name, goto) for family, name, goto in found if goto) for size, found in _ANSWERS.items()
+}
 _KEY_TYPES = {4: nft.TYPE_IPV4, 16: nft.TYPE_IPV6, 20: nft.TYPE_DEVICE_AND_IPV6}
 
 _DROPS = nft.verdict(nft.DROP)
@@ -151,7 +175,11 @@ _NAME = "kubevip_fence_"
 
 
 def order(what: int, group: int, which: int) -> bytes:
-    """Return an order: a lifetime or DELETE_KEY for a group's key 0 or 1; else to join or leave gate 0 or 1."""
+    """Encode an order.
+
+    If `what` is a lifetime or DELETE_KEY, `which` is the group's key, 0 or 1. If `what` is JOIN_GATE or LEAVE_GATE,
+    `which` is the gate, 0 or 1.
+    """
     return struct.pack("!I", what) + key_in_set(group, which)
 
 
@@ -177,8 +205,9 @@ def _rules_for_orders(family: int) -> list[bytes]:
         rule(DELETE_KEY, sets.change_set(sets.DELETE, OPEN)),
         rule(JOIN_GATE, sets.change_set(sets.ADD, LED)),
         rule(LEAVE_GATE, sets.change_set(sets.DELETE, LED)),
-        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it. So a key
-        # is made with the longest one, which is safe because only a spare key is ever written.
+        # An element keeps the timeout that it was created with, and nft cannot load an element that expires later than
+        # its timeout. So a key is created with the longest timeout. That is safe because only the spare key is ever
+        # written.
         load_word(family, 1) + sets.change_set(sets.UPDATE, OPEN),
         *(rule(lifetime, sets.change_set(sets.UPDATE, OPEN, lifetime)) for lifetime in LIFETIMES_MS),
         _DROPS,
@@ -191,21 +220,21 @@ def table_name(instance: str) -> str:
 
 
 def instance_of(table: str) -> str:
-    """Return the instance whose tables have that name; "" if it is no fence's."""
+    """Return the instance whose tables have this name; "" if the table is not a fence."""
     return table.removeprefix(_NAME).replace("_", "-") if table.startswith(_NAME) else ""
 
 
 def key_of(address: IPv4Address | IPv6Address) -> bytes:
-    """Return the bytes by which an address is fenced: its own, behind the number of the device if it has a scope.
+    """Return the key of an address in the fence: its bytes, preceded by the interface index if it has a scope.
 
-    A link-local address is another one on another device, and may belong to another group there.
+    The same link-local address on another interface is a different address, and may belong to another group.
     """
     scope = address.scope_id if isinstance(address, IPv6Address) else None
     return address.packed if scope is None else flag_device(struct.pack("=I", int(scope)) + address.packed)
 
 
 def flag_device(key: bytes) -> bytes:
-    """Return the key of an address with `_DEVICE_FLAG`, if it has a device."""
+    """Return the key of an address with `_DEVICE_FLAG`, if it has an interface."""
     return struct.pack("=I", struct.unpack_from("=I", key)[0] | _DEVICE_FLAG) + key[4:] if len(key) == 20 else key
 
 
@@ -232,15 +261,17 @@ class FenceTables:
         self.name = name
 
     def install(self, secret: bytes) -> list[Change]:
-        """Fill new tables with their sets and base chains; they take the orders that have `secret`."""
+        """Return the changes that fill new tables with sets and base chains. They accept orders that have `secret`."""
         changes = self.add_keys({})
         for size, key_type in _KEY_TYPES.items():
             for family, name, goto in (*_ANSWERS[size], *_PACKETS[size]):
-                flags, verdicts = (nft.SET_MAP, nft.number(6, nft.TYPE_VERDICT)) if goto else (0, b"")
+                flags, verdicts = (
+                    (nft.SET_MAP, nft.number(uapi.NFTA_SET_DATA_TYPE, nft.TYPE_VERDICT)) if goto else (0, b"")
+                )
                 changes.append(sets.add_set(family, self.name, name, key_type, size, flags, verdicts))
         for family in FAMILIES:
             changes.append(sets.add_set(family, self.name, LED, nft.TYPE_MARK, 4, sets.DYNAMIC))
-            # A copy counts no order, so it is never taken for the original.
+            # A saved copy counts no orders, so it is never mistaken for the original.
             changes += nft.add_chain(family, self.name, DONE, (ACCEPT_IN_A_COPY, nft.expression("counter") + _DROPS))
             changes += nft.add_chain(family, self.name, ORDERS, _rules_for_orders(family))
             for name, hook, rules in _BASE_CHAINS[family]:
@@ -249,7 +280,7 @@ class FenceTables:
         return changes
 
     def add_keys(self, lifetimes_ms: Mapping[int, int]) -> list[Change]:
-        """Add the set `open` if need be, with both keys of some groups. Unsafe where a rule looks at the set."""
+        """Create the set `open` if needed, and add both keys of some groups. Unsafe if a rule already uses the set."""
         keys = [_timed(key_in_set(group, slot), ms) for group, ms in lifetimes_ms.items() for slot in (0, 1)]
         timeout = sets.lasting(_LONGEST_MS)
         made = [sets.add_set(it, self.name, OPEN, nft.TYPE_MARK, 4, sets.DYNAMIC, timeout) for it in FAMILIES]
@@ -283,16 +314,16 @@ class FenceTables:
 
         This machine stops answering ARP and NDP for all of them. Packets to `parked` ones still pass.
         """
-        stopped = [member for member in members if member[1] not in parked]
+        stopped = [(group, key) for group, key in members if key not in parked]
         return self._members(nft.NEWSETELEM, _ANSWERS, members) + self.stop_packets(stopped)
 
     def remove_addresses(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes]) -> list[Change]:
         """Undo `add_addresses`; refused (ENOENT) when an address is not in the fence."""
-        stopped = [member for member in members if member[1] not in parked]
+        stopped = [(group, key) for group, key in members if key not in parked]
         return self._members(nft.DELSETELEM, _ANSWERS, members) + self.let_packets_pass(stopped)
 
     def stop_packets(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Fence addresses as far as packets to them go."""
+        """Add addresses to the maps that block IP packets to them."""
         return self._members(nft.NEWSETELEM, _PACKETS, members)
 
     def let_packets_pass(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
@@ -300,8 +331,11 @@ class FenceTables:
         return self._members(nft.DELSETELEM, _PACKETS, members)
 
     def redirect(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes]) -> list[Change]:
-        """Lead fenced addresses to other chains: (number of the chains, key). Packets to `parked` ones still pass."""
-        stopped = [member for member in members if member[1] not in parked]
+        """Point fenced addresses, given as (chain number, key), at other chains.
+
+        Packets to `parked` ones still pass.
+        """
+        stopped = [(group, key) for group, key in members if key not in parked]
         return [
             change
             for kind in (nft.DELSETELEM, nft.NEWSETELEM)
@@ -309,12 +343,20 @@ class FenceTables:
         ]
 
     def lead(self, members: Iterable[tuple[int, int]]) -> list[Change]:
-        """Let groups pass whenever a gate does, as the order JOIN_GATE would: (group, gate)."""
+        """Attach groups to gates, given as (group, gate), as the order JOIN_GATE would."""
         return self._elements(LED, [nft.element(key_in_set(group, GATES.index(gate))) for group, gate in members])
 
     def close_all(self) -> list[Change]:
         """Delete the keys of all groups."""
-        return [Change(family, nft.DELSETELEM, 0, nft.text(1, self.name) + nft.text(2, OPEN)) for family in FAMILIES]
+        return [
+            Change(
+                family,
+                nft.DELSETELEM,
+                0,
+                nft.text(uapi.NFTA_SET_ELEM_LIST_TABLE, self.name) + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, OPEN),
+            )
+            for family in FAMILIES
+        ]
 
     def _members(self, kind: int, memberships: _Memberships, members: Iterable[tuple[int, bytes]]) -> list[Change]:
         alike: dict[tuple[int, int], list[bytes]] = {}
@@ -323,7 +365,8 @@ class FenceTables:
         sorted_out: dict[tuple[int, str], list[bytes]] = {}
         for (group, size), keys in alike.items():
             for family, name, goto in memberships[size]:
-                chain, gap = f"{goto}{group}" if goto and kind == nft.NEWSETELEM else None, b"\xff" * size
+                chain = f"{goto}{group}" if goto and kind == nft.NEWSETELEM else None
+                gap = b"\xff" * size
                 head, _, tail = nft.element(gap, goto=chain).partition(gap)  # encoded once for all of them
                 sorted_out.setdefault((family, name), []).extend([head + key + tail for key in keys])
         return [
@@ -341,4 +384,9 @@ class FenceTables:
 def _timed(key: bytes, lifetime_ms: int) -> bytes:
     """Encode an element with the longest timeout, which expires after its lifetime."""
     timeout, expiration = (struct.pack("!Q", ms) for ms in (_LONGEST_MS, lifetime_ms))
-    return nft.nested(1, nft.nested(1, attribute(1, key)), attribute(4, timeout), attribute(5, expiration))
+    return nft.nested(
+        uapi.NFTA_LIST_ELEM,
+        nft.nested(uapi.NFTA_SET_ELEM_KEY, attribute(uapi.NFTA_DATA_VALUE, key)),
+        attribute(uapi.NFTA_SET_ELEM_TIMEOUT, timeout),
+        attribute(uapi.NFTA_SET_ELEM_EXPIRATION, expiration),
+    )

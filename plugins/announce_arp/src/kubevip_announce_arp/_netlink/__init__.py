@@ -1,1 +1,1 @@
-"""Netlink for addresses: their messages, the devices with their events, and local sockets."""
+"""rtnetlink for addresses: the messages that add and remove them, and a cache of the machine's interfaces."""

@@ -1,4 +1,4 @@
-"""The devices and addresses of this machine, kept up to date by the kernel's events."""
+"""The interfaces and addresses of this machine, kept up to date by the kernel's events."""
 
 from __future__ import annotations
 
@@ -29,52 +29,55 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, VirtualIP
 
 
-_READS = 32  # messages in a row before others get a turn
-#: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
-#: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
-#: An event of a link ends that delay.
-_DELAY_SECONDS, _MANY_DELAY_SECONDS = 0.005, 0.4
-_MOST_TURNS = 400  # before listeners are called, if events never stop coming
-_GROUP_LINK, _GROUP_IPV4_ADDRESS, _GROUP_IPV6_ADDRESS = 0x1, 0x10, 0x100
+_READS = 32  # messages to read before other tasks get to run
+#: How long to delay reading events. The kernel sends its reply to a change and the event at the same moment. In a
+#: failover a task waits for the reply, so the reply goes first. _READS or more changes mean that many addresses are
+#: moving, and the longer delay lets their announcements go first too. A link event ends that delay.
+_DELAY_SECONDS = 0.005
+_MANY_DELAY_SECONDS = 0.4
+_MAX_CHUNKS = 400  # before listeners are called, if events never stop coming
+_RTMGRP_LINK = 0x1
+_RTMGRP_IPV4_IFADDR = 0x10
+_RTMGRP_IPV6_IFADDR = 0x100
 _BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
 _MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
 
 
 def placed(vip: VirtualIP, device: Device) -> VirtualIP:
-    """Return a virtual IP with its address as the kernel's events have it on that device."""
+    """Return a virtual IP with its address as the kernel's events have it on that interface."""
     address = on_link(vip.address, device.ifindex)
     return vip if address is vip.address else evolve(vip, address=address)
 
 
 class Devices:
-    """The devices and addresses of this machine, as the kernel described them last. Event-loop thread only.
+    """A cache of this machine's interfaces and addresses, updated by netlink events. Event-loop thread only.
 
-    Listeners are called for each event, after all events that arrived together were taken in. None stands for "anything
-    may have changed".
+    Listeners are called for each event, but only after all events that arrived together have been applied. An event of
+    None means that anything may have changed.
     """
 
     def __init__(self) -> None:
         self._links: dict[int, Device] = {}
-        self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by device and prefix length
+        self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by interface and prefix length
         self._defaults = ("", "")
-        self._machine: Machine | None = None  # made when asked for, forgotten when a device or subnet changes
+        self._machine: Machine | None = None  # made when asked for, forgotten when an interface or subnet changes
         self._listeners: set[Callable[[AddressEvent | Device | None], None]] = set()
         self._limiter = CapacityLimiter(1)
         self._events: NetlinkSocket | None = None
         # Readable when an event of a link waits in `_events`, behind any number of others.
         self._link_events: NetlinkSocket | None = None
         self.readings = 0
-        """How often all events were taken in: the devices know all that happened before this last grew."""
+        """How often the event queue was drained. The cache includes everything that happened before the last time."""
 
     async def open(self) -> None:
-        """Subscribe to the kernel's events, then read all devices and addresses.
+        """Subscribe to the kernel's events, then read all interfaces and addresses.
 
         :raises AnnounceError: where netlink does not work.
         """
         try:
             self._events = open_event_socket()  # first, so that nothing is missed while reading
-            self._link_events = open_event_socket(_GROUP_LINK)
+            self._link_events = open_event_socket(_RTMGRP_LINK)
             await self._read()
         except OSError as error:
             raise AnnounceError(f"the devices of this machine cannot be read: {error.strerror}") from error
@@ -114,28 +117,29 @@ class Devices:
         """
         changes: list[AddressEvent | Device] = []
         is_urgent = link_events.discard_waiting()
-        for turn in range(_MOST_TURNS):
+        for chunk in range(_MAX_CHUNKS):
             if (received := self._receive(opened)) is None:
                 return None
             changes += filter(self.apply_event, received)
             if len(received) < _READS:
                 self.readings += 1
                 break
-            delay = _MANY_DELAY_SECONDS if turn == 0 and len(changes) >= _READS else _DELAY_SECONDS
+            delay = _MANY_DELAY_SECONDS if chunk == 0 and len(changes) >= _READS else _DELAY_SECONDS
             with move_on_after(0 if is_urgent else delay):
                 await wait_readable(link_events)
                 is_urgent = link_events.discard_waiting()
         return changes
 
     def listen(self, listener: Callable[[AddressEvent | Device | None], None]) -> Callable[[], None]:
-        """Call `listener` for every event; return how to stop that."""
+        """Call `listener` for every event. Return a function that unsubscribes it."""
         self._listeners.add(listener)
         return lambda: self._listeners.discard(listener)
 
     def apply_event(self, event: AddressEvent | Device) -> bool:
-        """Apply one event; return False if it is no change: an address has been renewed."""
+        """Apply one event. Return False if it changes nothing, as when an address was only renewed."""
         if not isinstance(event, AddressEvent) or not event.is_host_address:
-            self._machine, self._defaults = None, ("", "")
+            self._machine = None
+            self._defaults = ("", "")
         if isinstance(event, AddressEvent):
             return self._apply_address(event)
         if event.is_gone:
@@ -147,47 +151,50 @@ class Devices:
         return True
 
     def all(self) -> Iterable[Device]:
-        """Return all devices."""
+        """Return all interfaces."""
         return self._links.values()
 
     def device(self, index: int) -> Device | None:
-        """Return the device of that index."""
+        """Return the interface of that index."""
         return self._links.get(index)
 
     def device_named(self, name: str) -> Device | None:
-        """Return the device of that name."""
+        """Return the interface of that name."""
         return next((device for device in self._links.values() if device.name == name), None)
 
     def with_hardware_address(self, hardware_address: bytes) -> str:
-        """Return the name of the device that has a hardware address; "" if none of this machine has it."""
+        """Return the name of the interface that has a hardware address; "" if none of this machine has it."""
         found = (device.name for device in self._links.values() if device.hardware_address == hardware_address)
         return next(found, "")
 
     def where(self, address: IPAddress) -> tuple[AddressEvent, ...]:
-        """Return all places where the machine has `address`."""
+        """Return an entry for each interface and prefix length with which the machine has `address`."""
         entries = self._addresses.get(address)
         return tuple(entries.values()) if entries else ()
 
     def has(self, index: int, address: IPAddress) -> bool:
-        """Return whether `address` is on the device of that index, as a host address."""
+        """Return whether `address` is on the interface of that index, as a host address."""
         return (index, address.max_prefixlen) in self._addresses.get(address, {})
 
     def machine(self) -> Machine:
-        """Return the devices with their subnets as a value; host addresses, which may be many, are left out."""
+        """Return the interfaces with their subnets as a value; host addresses, which may be many, are left out."""
         if self._machine is None:
             with_subnets = (entry for entry in self._all_addresses() if not entry.is_host_address)
             self._machine = make_machine(self._links.values(), with_subnets, self._defaults)
         return self._machine
 
     async def machine_with_routes(self) -> Machine:
-        """Return the machine with the devices of its default routes. Routes can be many: ask only where they matter."""
+        """Return the machine with the interfaces of its default routes.
+
+        Routes can be many: ask only where they matter.
+        """
         if self._defaults == ("", ""):
             self._defaults = await to_thread.run_sync(read_default_devices, limiter=self._limiter)
             self._machine = None
         return self.machine()
 
     async def find(self, vip: VirtualIP) -> Device:
-        """Return the device that a virtual IP belongs on.
+        """Return the interface that a virtual IP belongs on.
 
         :raises AnnounceError: when there is none, it is a member of a bridge or bond, or the address is a subnet's
             broadcast address.
@@ -218,7 +225,7 @@ class Devices:
 
     @staticmethod
     def _receive(opened: NetlinkSocket) -> list[AddressEvent | Device] | None:
-        """Return the waiting events, a turn's worth at most; None if some are lost."""
+        """Return up to _READS waiting events; None if the kernel has dropped events."""
         received: list[AddressEvent | Device] = []
         for _ in range(_READS):
             try:
@@ -241,17 +248,18 @@ class Devices:
         self._addresses = {}
         for entry in addresses:
             self._apply_address(entry)
-        self._machine, self._defaults = None, ("", "")
+        self._machine = None
+        self._defaults = ("", "")
 
     def _apply_address(self, event: AddressEvent) -> bool:
         entries = self._addresses.setdefault(event.address, {})
-        place = event.ifindex, event.prefix_length
-        if entries.get(place) == event:
+        key = event.ifindex, event.prefix_length
+        if entries.get(key) == event:
             return False
         if event.is_gone:
-            entries.pop(place, None)
+            entries.pop(key, None)
         else:
-            entries[place] = event
+            entries[key] = event
         if not entries:
             del self._addresses[event.address]
         return True
@@ -261,7 +269,7 @@ class Devices:
             yield from entries.values()
 
 
-def open_event_socket(groups: int = _GROUP_LINK | _GROUP_IPV4_ADDRESS | _GROUP_IPV6_ADDRESS) -> NetlinkSocket:
+def open_event_socket(groups: int = _RTMGRP_LINK | _RTMGRP_IPV4_IFADDR | _RTMGRP_IPV6_IFADDR) -> NetlinkSocket:
     """Open a non-blocking socket for the kernel's events of links and addresses; `events` decodes them."""
     opened = NetlinkSocket(NETLINK_ROUTE, groups=groups, timeout_seconds=0)
     opened.enlarge_buffer(socket.SO_RCVBUF, _BUFFER_BYTES)

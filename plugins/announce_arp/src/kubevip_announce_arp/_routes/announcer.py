@@ -47,10 +47,12 @@ async def open_announcer(host: Host) -> AsyncGenerator[VirtualRoutes]:
 
 
 class VirtualRoutes:
-    """The announcer; see `kubevip.abc.Announcer`. A route that several addresses list goes with the last of them."""
+    """The announcer; see `kubevip.abc.Announcer`. A shared route is removed with the last address that lists it."""
 
     def __init__(self, host: Host) -> None:
-        self._host, self._turn, self._limiter = host, Lock(), CapacityLimiter(1)
+        self._host = host
+        self._lock = Lock()
+        self._limiter = CapacityLimiter(1)
         self._holdings: dict[str, _Holding] = {}
         self._healths: dict[str, Health] = {}
         self._held = Counter[Route]()
@@ -58,7 +60,7 @@ class VirtualRoutes:
         self._leftovers = {Route(*it) for it in inherited}  # an earlier process may have left them in the kernel
         self._sweep_at = current_time() + UPGRADE_SECONDS * bool(inherited)
         self._known = set(self._leftovers)  # all that may be in the kernel
-        self._in_will = 0  # how many of them the keeper knows
+        self._count_in_cleanup = 0  # how many of them the keeper knows
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
@@ -76,7 +78,7 @@ class VirtualRoutes:
         if tenure.remaining_seconds <= 0:
             raise AnnounceError(f"the routes of {vip.address} are not added, because this node no longer holds it")
         routes = _routes_of(vip)
-        self._leave_will(routes)
+        self._update_cleanup(routes)
         self._holdings[vip.name] = _Holding(routes, tenure, report)
         self._held.update(routes)
         try:
@@ -89,18 +91,18 @@ class VirtualRoutes:
             await self._delete(routes)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Delay no address: `announce` adds its routes right after the batch. See `kubevip.abc.SupportsBatches`."""
+        """Return at once: `announce` adds the routes right after the batch. See `kubevip.abc.SupportsBatches`."""
         return {vip.name for vip, _ in led}
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
-        """Delay no failover: a route does not make this node answer for an address."""
+        """Return at once, because a route does not make this node answer for an address."""
         return True
 
     def change_options(self, vip: VirtualIP) -> bool:
         """Take edited routes, which the next repair applies; see `kubevip.abc.SupportsOptions`."""
         if (holding := self._holdings.get(vip.name)) is not None:
             routes = _routes_of(vip)
-            self._leave_will(routes)
+            self._update_cleanup(routes)
             self._holdings[vip.name] = holding._replace(routes=routes)
             self._held.update(routes)
             self._held.subtract(holding.routes)
@@ -119,7 +121,8 @@ class VirtualRoutes:
             if self._holdings:
                 await self._add([*self._holdings])
             if self._leftovers and current_time() >= self._sweep_at:
-                leftovers, self._leftovers = self._leftovers, set[Route]()
+                leftovers = self._leftovers
+                self._leftovers = set[Route]()
                 await self._delete(leftovers)
 
     async def close(self) -> None:
@@ -127,15 +130,15 @@ class VirtualRoutes:
         await self._delete(self._leftovers)
         self._host.will(kernel.WILL_ORDER, kernel.WILL_FUNCTION, None)
 
-    def _leave_will(self, routes: Sequence[Route]) -> None:
+    def _update_cleanup(self, routes: Sequence[Route]) -> None:
         """Tell the keeper all known routes at once, so that a failover of many addresses sends one message."""
         self._known.update(routes)
-        if len(self._known) != self._in_will:
-            self._in_will = len(self._known)
+        if len(self._known) != self._count_in_cleanup:
+            self._count_in_cleanup = len(self._known)
             self._host.will(kernel.WILL_ORDER, kernel.WILL_FUNCTION, kernel.make_will([*self._known]))
 
     async def _add(self, names: Iterable[str]) -> None:
-        async with self._turn:
+        async with self._lock:
             found = ((name, self._holdings.get(name)) for name in names)
             valid = {name: it for name, it in found if it is not None and it.tenure.remaining_seconds > 0}
             routes = [route for it in valid.values() for route in it.routes]
@@ -151,7 +154,7 @@ class VirtualRoutes:
 
     async def _delete(self, routes: Iterable[Route]) -> None:
         with CancelScope(shield=True):  # bounded by the timeout of the socket
-            async with self._turn:
+            async with self._lock:
                 if unheld := [it for it in routes if self._held[it] <= 0]:
                     await to_thread.run_sync(kernel.delete_routes, unheld, limiter=self._limiter)
 

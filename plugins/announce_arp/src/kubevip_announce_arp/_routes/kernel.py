@@ -27,13 +27,19 @@ WILL_ORDER = 20  # after the fence is closed, and before the peers are told
 #: Marks the routes as virtual ones. The kernel compares it when it deletes, so a route of another program stays.
 PROTOCOL = 108
 
-_DESTINATION, _DEVICE, _GATEWAY, _PRIORITY, _SOURCE, _TABLE = 1, 4, 5, 6, 7, 15
+_RTA_DST = 1
+_RTA_OIF = 4
+_RTA_GATEWAY = 5
+_RTA_PRIORITY = 6
+_RTA_PREFSRC = 7
+_RTA_TABLE = 15
 _TYPES = {"unicast": 1, "blackhole": 6, "unreachable": 7, "prohibit": 8}
-_EVERYWHERE, _ON_LINK = 0, 253
+_RT_SCOPE_UNIVERSE = 0
+_RT_SCOPE_LINK = 253
 
 
 class Route(NamedTuple):
-    """A `VirtualRoute` in values that JSON has; "" stands for none."""
+    """A `VirtualRoute` with JSON-compatible fields; "" means that a field is not set."""
 
     to: str
     via: str
@@ -86,14 +92,14 @@ def _change(kind: int, flags: int, routes: Sequence[Route]) -> dict[Route, int]:
 def _encode(route: Route, index: int) -> bytes:
     """Return the body of a message about a route whose interface has `index`; each repair needs it again."""
     to = ip_network(route.to)
-    scope = _ON_LINK if to.version == 4 and route.interface and not route.via else _EVERYWHERE
+    scope = _RT_SCOPE_LINK if to.version == 4 and route.interface and not route.via else _RT_SCOPE_UNIVERSE
     family = address_family(to.network_address)
     body = struct.pack("=BBBBBBBBI", family, to.prefixlen, 0, 0, 0, PROTOCOL, scope, _TYPES[route.type], 0)
-    body += attribute(_DESTINATION, to.network_address.packed)
-    for kind, address in ((_GATEWAY, route.via), (_SOURCE, route.source)):
+    body += attribute(_RTA_DST, to.network_address.packed)
+    for kind, address in ((_RTA_GATEWAY, route.via), (_RTA_PREFSRC, route.source)):
         if address:
             body += attribute(kind, ip_address(address).packed)
-    for kind, number in ((_TABLE, route.table), (_PRIORITY, route.metric), (_DEVICE, index)):
+    for kind, number in ((_RTA_TABLE, route.table), (_RTA_PRIORITY, route.metric), (_RTA_OIF, index)):
         if number:
             body += attribute(kind, struct.pack("=I", number))
     return body

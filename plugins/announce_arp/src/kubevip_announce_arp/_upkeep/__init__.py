@@ -1,1 +1,1 @@
-"""Keeps addresses on devices: their state, the thread that works on the kernel, records, and the last will."""
+"""Keeps addresses on their interfaces: their states, the kernel thread, the records, and the cleanup action."""

@@ -1,4 +1,4 @@
-"""Does one piece of work for all tasks that ask for it at about the same time: at the start there are thousands."""
+"""Combines the requests that many tasks make at about the same time, because at startup there are thousands."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ if TYPE_CHECKING:
 ItemT = TypeVar("ItemT")
 ResultT = TypeVar("ResultT")
 
-#: After a batch of so many more are likely to come, and are collected for so long.
-_MANY, _COLLECT_SECONDS = 20, 0.05
+#: After a batch of at least _MANY items, more are likely to come. The next batch waits _COLLECT_SECONDS for them.
+_MANY = 20
+_COLLECT_SECONDS = 0.05
 
 
 class Batches(Generic[ItemT, ResultT]):
@@ -24,12 +25,13 @@ class Batches(Generic[ItemT, ResultT]):
     def __init__(self, work: Callable[[Sequence[ItemT]], Awaitable[ResultT]]) -> None:
         self._work = work
         self._waiting: dict[Event, ItemT] = {}
-        self._result: list[ResultT] = []  # of the batch that is being collected, when it is done
+        self._result: list[ResultT] = []  # receives the result of the batch that is being collected
         self._has_waiting = Event()
 
     async def submit(self, item: ItemT) -> ResultT:
-        """Return the result of a batch that has this item, and begins after this call."""
-        done, result = Event(), self._result
+        """Add an item to the next batch, and return the result of that batch."""
+        done = Event()
+        result = self._result
         self._waiting[done] = item
         self._has_waiting.set()
         try:
@@ -42,8 +44,11 @@ class Batches(Generic[ItemT, ResultT]):
         """Work on one batch after the other, until cancelled."""
         while True:
             await self._has_waiting.wait()
-            waiting, result = self._waiting, self._result
-            self._waiting, self._result, self._has_waiting = {}, [], Event()
+            waiting = self._waiting
+            result = self._result
+            self._waiting = {}
+            self._result = []
+            self._has_waiting = Event()
             result.append(await self._work(tuple(waiting.values())))
             async for done in in_turns(waiting):
                 done.set()

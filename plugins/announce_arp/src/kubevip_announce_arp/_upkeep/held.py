@@ -11,59 +11,63 @@ from attrs import define, evolve
 
 from kubevip import Health, Level
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
+from kubevip_announce_arp._upkeep.kernel import Failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from kubevip import Tenure, VirtualIP
-    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_announce_arp._upkeep.addresses import Placement
 
 _logger = logging.getLogger("kubevip.address")
-#: The parts of one round of renewals are so far apart.
+#: The pause between the parts of one round of renewals.
 _PAUSE_SECONDS = 0.02
+_NOT_ADDED = Failure("not up yet")
 
 
 class State(IntEnum):
-    """How far an address is on its way up and down. `reconciler.py` explains the states, and alone changes them."""
+    """The state of a held address. `reconciler.py` explains the states, and is the only module that changes them."""
 
     WANTED = auto()
-    RAISING = auto()
+    ADDING = auto()
     UP = auto()
     MISSING = auto()
     RELEASED = auto()
-    LOWERING = auto()
+    REMOVING = auto()
     GONE = auto()
 
 
 @define(eq=False)
 class Held:
-    """A virtual IP that is, or is to be, on a device in one tenure."""
+    """A virtual IP that is assigned to an interface, or about to be, during one tenure."""
 
     vip: VirtualIP
     tenure: Tenure
-    place: Place
+    place: Placement
     state: State = State.WANTED
     report: Callable[[Health], None] = lambda health: None
     """The core's callback, once `announce` is entered."""
-    lowered: Event | None = None
-    """Set after an attempt to take the address off; None until that is requested."""
-    problem: str = "not up yet"
-    """Why the last try to put the address up, or to take it off, has failed; "" when it has worked."""
+    removed: Event | None = None
+    """Set after an attempt to remove the address; None until the removal is requested."""
+    problem: Failure | None = _NOT_ADDED
+    """Why the last attempt to add or remove the address failed; None if it succeeded."""
     put_in_reading: int = -1
-    """`Devices.readings` when the address was put up last: only a later reading is sure to know of that."""
+    """The value of `Devices.readings` when the address was last added. Only a later reading is sure to include it."""
     advice: str = ""
-    """A change to recommend although all is well; "" for nothing."""
+    """A recommendation to show although the address is healthy; "" for none."""
     health: Health | None = None
 
     @property
     def is_entered(self) -> bool:
-        """Whether its task holds it: it is UP or MISSING."""
+        """Whether the address's task is inside `announce`: the state is UP or MISSING."""
         return State.UP <= self.state <= State.MISSING
 
     def rename(self, device: str, other_names: Collection[str] = ()) -> None:
-        """Stay on the device, which is called `device` now; warn if the next takeover would not find it."""
-        vip, before = self.vip, self.place.device
-        self.place, self.advice = evolve(self.place, device=device), ""
+        """Follow an interface that was renamed to `device`. Warn if the next failover would not find the interface."""
+        vip = self.vip
+        before = self.place.device
+        self.place = evolve(self.place, device=device)
+        self.advice = ""
         if vip.interface in ("auto", device, *other_names):
             _logger.info("renamed vip=%s device=%s: it is called %s now", vip.name, before, device)
             return
@@ -73,15 +77,15 @@ class Held:
         )
         _logger.warning("renamed vip=%s device=%s: %s", vip.name, before, self.advice)
 
-    def report_health(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
+    def report_health(self, link_problem: str, unfenced: str, *, is_shut: bool) -> None:
         """Report the address's health if it changed.
 
-        :param is_shut: whether the fence keeps the address silent.
+        :param is_shut: whether the fence blocks the address.
         """
         if self.problem:
             health = Health(level=Level.FAILED, reason=f"{self.vip.address}: {self.problem}")
-        elif link_trouble:
-            health = Health(level=Level.FAILED, reason=link_trouble)
+        elif link_problem:
+            health = Health(level=Level.FAILED, reason=link_problem)
         elif is_shut:
             why = "its fence could not be opened in time; is this machine overloaded?"
             health = Health(level=Level.DEGRADED, reason=f"{self.vip.address} is silent: {why}")
@@ -95,18 +99,21 @@ class Held:
 
 
 class Lifetimes:
-    """Begins a round of renewals every `renew_seconds`. The caller asks `take_due` at `due_at`.
+    """Schedules a round of lifetime renewals every `renew_seconds`. The caller calls `take_due` at `due_at`.
 
-    Each renewal is work for the kernel, and an event for every program that listens. The same thread renews the fence.
-    So where a fence silences abandoned addresses, many addresses take turns, and get longer lifetimes.
+    Each renewal costs the kernel work, and sends an event to every program that listens on netlink. It also delays the
+    thread that renews the fence. A fence blocks abandoned addresses anyway, so with a fence each round renews only some
+    of the addresses, and gives them longer lifetimes.
 
-    :param ends_at: returns the end of an address's lifetime; None without a fence: each round renews all at once.
+    :param ends_at: returns when an address expires. None without a fence: each round then renews all addresses.
     """
 
     def __init__(self, renew_seconds: float, ends_at: Callable[[Held], float] | None) -> None:
-        self._renew_seconds, self._ends_at = renew_seconds, ends_at
+        self._renew_seconds = renew_seconds
+        self._ends_at = ends_at
         self._round: list[Held] = []  # the rest of the current round
-        self._next_round = self.due_at = 0.0
+        self._next_round = 0.0
+        self.due_at = 0.0
 
     def take_due(self, now: float, held: Iterable[Held]) -> list[Held]:
         """Return the held addresses that are to be renewed now."""
@@ -116,14 +123,16 @@ class Lifetimes:
             self._next_round = now + self._renew_seconds
             self._round = self._choose([each for each in held if not each.problem], now)
         count = len(self._round) if self._ends_at is None else RENEWED_AT_ONCE
-        part, self._round = self._round[:count], self._round[count:]
+        part = self._round[:count]
+        self._round = self._round[count:]
         self.due_at = now + _PAUSE_SECONDS if self._round else self._next_round
         return [each for each in part if not each.problem]
 
     def _choose(self, up: list[Held], now: float) -> list[Held]:
-        """Return the addresses that end first, and every address that might not live to see another round."""
+        """Return the addresses that expire first, including all that might expire before the next round."""
         if self._ends_at is None:
             return up
-        ends, soon = {each: self._ends_at(each) for each in up}, now + 2 * self._renew_seconds
+        ends = {each: self._ends_at(each) for each in up}
+        soon = now + 2 * self._renew_seconds
         count = max(RENEWED_AT_ONCE, sum(end < soon for end in ends.values()))
         return sorted(ends, key=ends.__getitem__)[:count]

@@ -1,30 +1,32 @@
-"""The tenures of the held addresses, and until when the fence is open for the group of each.
+"""Tracks the tenures of the held addresses, and decides until when the fence is open for each group.
 
-A group is opened by its own key, or, where its election renews one lease for many groups, by a gate for that lease: a
-renewal then costs the same however many groups there are. So does a plan, because it skips the groups that rest.
-A plan is the list of keys to open and to close that the reconciler hands to the kernel's thread for one turn. A key
-that nobody renews runs out in the kernel before its lease ends; none of the steps below is needed for that.
+The fence is open for a group while a timed key exists in the kernel. A group normally has its own key. If an election
+renews one lease for many groups, they share a key, called a gate. A renewal then costs the same for any number of
+groups. So does planning, because it skips resting groups (see the table).
+
+A plan lists the keys that the kernel thread opens and closes in one job. Safety depends on none of the steps below: a
+key that is not renewed expires in the kernel before its lease ends.
 
 A group is in one of these states:
 
-    state     kept in               meaning
-    --------  --------------------  -------------------------------------------------------------------------
-    unknown                         No address of it is held here.
-    inherited `inherited`           The process before an upgrade left it open; no address is held yet.
-    awake     `_awake`              Every plan looks at it.
-    resting   `_groups` alone       Its gate is open, and the gate's renewals are all that it needs.
-    given     `_awake`, `_given`    It ends before its lease. Its end limits the gate until it is closed.
+    state      kept in                meaning
+    ---------  ---------------------  -------------------------------------------------------------------------
+    unknown                           This node holds no address of the group.
+    inherited  `inherited`            The process before an upgrade left the group open; no address is held yet.
+    awake      `_awake`               Every plan examines the group.
+    resting    `_groups` alone        The group's gate is open, and renewing the gate is all that the group needs.
+    given up   `_awake`, `_given_up`  The tenure ends before its lease, and limits the gate until the group is closed.
 
     from               to       changed by                when
     -----------------  -------  ------------------------  ---------------------------------------------------
     unknown, inherited awake    `join`                    the first address of a tenure is held
-    inherited          unknown  `lower`                   an adopted address is taken off; the next plan closes
+    inherited          unknown  `note_removal`            an adopted address is removed; the next plan closes it
     awake              resting  `note_opened`             the thread has opened its gate for this tenure
     resting            awake    `join`, `leave`, `plan`   a new tenure, no address left, or something is due
-    awake, resting     given    `_end`, from the tenure   the election gives the group away
-    awake, given       unknown  `plan`                    no address of it is held; that plan closes it
+    awake, resting     given up `_end`, from the tenure   the election gives the group to another node
+    awake, given up    unknown  `plan`                    no address of it is held; that plan closes it
 
-A key, a group's own or a gate, is renewed by one of two parties:
+A key, whether a group's own or a gate, is renewed either by a plan or directly by the kernel thread:
 
     state     kept in                        renewed by              left when
     --------  -----------------------------  ----------------------  -----------------------------------------
@@ -60,9 +62,10 @@ if TYPE_CHECKING:
 class FenceKey:
     """A key that opens the fence: a group's own, or a gate for all groups of a lease.
 
-    `limit` is the end of the first group that is given away and not closed yet, by time.monotonic(): it stays open no
-    longer, and the others with it. `is_shut` says that the last try to open it came to nothing. `is_due` says
-    that the next turn renews it in any case. `resting` counts its resting `groups`.
+    `limit` is the earliest end, by time.monotonic(), of a group that was given up and is not closed yet. The key must
+    not stay open beyond that time, even for its other groups. `is_shut` means that the last attempt to open the key
+    failed. `is_due` makes the next job renew the key in any case. `groups` counts the groups that use the key, and
+    `resting` counts how many of them are resting.
     """
 
     name: str
@@ -88,22 +91,22 @@ class HeldGroup:
     fence_key: FenceKey
     stop: Callable[[], None]
     users: int = 0
-    was_in_the_way: bool = False
+    was_blocking: bool = False
     is_planned: bool = False
-    """Whether a turn has named the group. An earlier turn opened the fence for the tenure before."""
+    """Whether a plan has included the group. Until then, an open fence belongs to the previous tenure."""
 
     @property
-    def is_led(self) -> bool:
+    def uses_gate(self) -> bool:
         """Whether a gate opens the fence for the group, and perhaps for other groups."""
         return self.fence_key.name in GATE_NAMES
 
 
 @frozen(kw_only=True)
-class Turn:
-    """The work that is due now.
+class FencePlan:
+    """The changes that the fence needs now. Resting groups are left out.
 
-    `until` when each group and key may pass, which keys to `renew`, which groups and keys to `close`, and the
-    `fence_keys` of groups that share a lease. It leaves out groups that rest.
+    `until` says how long each group and key may stay open. `renew` has the keys to renew, and `close` the groups and
+    keys to close. `fence_keys` maps each group that shares a lease to its gate.
     """
 
     until: Mapping[str, float]
@@ -113,7 +116,7 @@ class Turn:
 
 
 class HeldGroups:
-    """Follows tenures. Plain renewals go straight to the thread; any other change wakes the planner.
+    """Follows tenures. An ordinary renewal goes directly to the kernel thread; any other change causes a new plan.
 
     :param is_fenced: whether there is a fence to renew.
     :param offset: by how much a reading of time.monotonic() is ahead of the event loop's time.
@@ -121,72 +124,77 @@ class HeldGroups:
     """
 
     def __init__(self, thread: KernelThread, *, is_fenced: bool, offset: float, wake: Callable[[], None]) -> None:
-        self._thread, self._is_fenced, self._offset, self._wake = thread, is_fenced, offset, wake
+        self._thread = thread
+        self._is_fenced = is_fenced
+        self._offset = offset
+        self._wake = wake
         self._groups: dict[str, HeldGroup] = {}
-        self._awake: dict[str, HeldGroup] = {}  # the groups that do not rest
+        self._awake: dict[str, HeldGroup] = {}  # the groups that are not resting
         self._shared: dict[Lease, FenceKey] = {}
         self._moved: set[str] = set()
-        self._untied: set[str] = set()  # groups to close first: their former gate may serve another lease soon
-        self._given: set[str] = set()  # groups that are given away although their lease goes on
+        self._changed_gate: set[str] = set()  # groups to close first: their former gate may serve another lease soon
+        self._given_up: set[str] = set()  # groups that were given up although their lease continues
         self.inherited: set[str] = set()
-        """Groups that a process before this one left open, and for which no address was held here yet."""
+        """Groups that the previous process left open, and of which this process has not held an address yet."""
 
     def join(self, tenure: Tenure) -> None:
-        """Follow a tenure, for one more address."""
-        held = self._groups.get(group := tenure.group)
+        """Count one more address in a tenure, and start following the tenure if it is new."""
+        group = tenure.group
+        held = self._groups.get(group)
         if held is None or held.tenure is not tenure:
             if (before := held) is not None:
                 self._wake_groups((group,))
                 self._forget(before)
             held = self._groups[group] = self._awake[group] = self._follow(tenure)
             if before is not None and before.fence_key.name != held.fence_key.name:
-                self._untied.add(group)
+                self._changed_gate.add(group)
             self.inherited.discard(group)
-            if tenure.ends_at < math.inf and held.is_led:
+            if tenure.ends_at < math.inf and held.uses_gate:
                 self._end(group)
         held.users += 1
 
     def leave(self, tenure: Tenure) -> None:
-        """Follow a tenure for one address less."""
+        """Count one address less in a tenure."""
         if (held := self._of(tenure)) is not None:
             held.users -= 1
             if not held.users:
                 self._wake_groups((tenure.group,))
 
-    def lower(self, tenure: Tenure) -> None:
-        """Close the group with the next turn, unless other addresses need it open: one address is to be taken off."""
+    def note_removal(self, tenure: Tenure) -> None:
+        """Note that an address is about to be removed. The next job closes its group, unless the group is needed."""
         held = self._of(tenure)
         if tenure.group in self.inherited:
             self.inherited.discard(tenure.group)
             self._moved.add(tenure.group)
         if held is not None and (held.users == 0 or tenure.remaining_seconds <= 0):
             self._moved.add(tenure.group)
-            if not held.is_led:
+            if not held.uses_gate:
                 held.fence_key.open_until = -math.inf
 
-    def plan(self, now: float, wanted: Collection[str], named: Iterable[str] = ()) -> Turn:
+    def plan(self, now: float, wanted: Collection[str], named: Iterable[str] = ()) -> FencePlan:
         """Return the renewals and closings that are due.
 
-        :param wanted: groups to renew in any case, if they are led.
-        :param named: groups that the turn names even if they rest.
+        :param wanted: groups to renew in any case, if this node still holds them.
+        :param named: groups to include in the plan even if they are resting.
         """
         self._wake_groups((*self._moved, *wanted))
         ends = {name: one.tenure.valid_until for name, one in self._awake.items() if one.users}
         live = {name: self._awake[name] for name, end in ends.items() if end > now}
-        for name in self._in_the_way(live, now):
-            live.pop(name).was_in_the_way = True
+        for name in self._find_blocking(live, now):
+            live.pop(name).was_blocking = True
         for held in live.values():
             held.is_planned = True
-        moved, self._moved = self._moved, set()
-        moved |= self._given - live.keys()  # they ended without a notice, and their gate is open still
-        self._given = {name for name, held in live.items() if held.tenure.ends_at < math.inf and held.is_led}
+        moved = self._moved
+        self._moved = set()
+        moved |= self._given_up - live.keys()  # these ended without a notification, and their gate is still open
+        self._given_up = {name for name, held in live.items() if held.tenure.ends_at < math.inf and held.uses_gate}
         fence_keys = {one.fence_key.name: one.fence_key for one in live.values()}
         fence_keys |= {
             gate.name: gate for lease, gate in self._shared.items() if gate.resting and lease.valid_until > now
         }
         for fence_key in fence_keys.values():
             fence_key.limit = math.inf
-        for held in map(live.__getitem__, self._given):
+        for held in map(live.__getitem__, self._given_up):
             held.fence_key.limit = min(held.fence_key.limit, held.tenure.ends_at + self._offset)
         renew = {live[name].fence_key.name for name in (moved | set(wanted)) & live.keys()}
         renew.update(
@@ -194,30 +202,33 @@ class HeldGroups:
         )
         for name in renew:
             fence_keys[name].is_due = False
-        close, self._untied = (moved - live.keys()) | self._untied, set()
+        close = (moved - live.keys()) | self._changed_gate
+        self._changed_gate = set()
         for name in self._awake.keys() - ends.keys():
             held = self._groups.pop(name)
             del self._awake[name]
             self._forget(held)
-            close.add(name)  # its addresses may still wait to be taken off
+            close.add(name)  # its addresses may still be waiting for removal
             if held.fence_key.name not in fence_keys:
                 close.add(held.fence_key.name)
         for name in named:
             if name not in self._awake and (one := self._groups.get(name)) and one.fence_key.name in fence_keys:
-                live[name], ends[name] = one, one.tenure.valid_until
-        return Turn(
+                live[name] = one
+                ends[name] = one.tenure.valid_until
+        return FencePlan(
             until={name: ends[name] + self._offset for name in live}
             | {name: fence_key.valid_until() for name, fence_key in fence_keys.items()},
             renew=renew,
             close=frozenset(close),
-            fence_keys={name: held.fence_key.name for name, held in live.items() if held.is_led},
+            fence_keys={name: held.fence_key.name for name, held in live.items() if held.uses_gate},
         )
 
     @staticmethod
-    def _in_the_way(live: Mapping[str, HeldGroup], now: float) -> list[str]:
-        """Return the groups to close a little before their ends: the gate would close with them, for all others.
+    def _find_blocking(live: Mapping[str, HeldGroup], now: float) -> list[str]:
+        """Return the groups to close slightly early, because their end would close a gate that other groups need.
 
-        Such a group stays closed while it ends before its lease: the gate may be open for longer by now.
+        Such a group stays closed as long as its tenure ends before its lease, because the gate may have been renewed
+        beyond the end of the tenure by now.
         """
         ending = {
             name: one
@@ -229,15 +240,17 @@ class HeldGroups:
             name
             for name, one in live.items()
             if (name in ending and (one.fence_key.resting or one.fence_key in needed))
-            or (one.was_in_the_way and one.tenure.ends_at < one.tenure.lease.valid_until)
+            or (one.was_blocking and one.tenure.ends_at < one.tenure.lease.valid_until)
         ]
 
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
-        """Note which of the `asked` keys are `opened`, and which others opened with them.
+        """Record which of the `asked` keys are now `opened`, and which groups opened with them.
 
-        From now on the thread alone renews the open keys, whose ends `until` has. The next turn tries the shut ones.
+        From now on the kernel thread renews the open keys by itself. `until` has their end times. The next job retries
+        the keys that stayed shut.
         """
-        now, fence_keys = current_time(), self._fence_keys()
+        now = current_time()
+        fence_keys = self._fence_keys()
         for name in {*asked, *opened} & fence_keys.keys():
             fence_key = fence_keys[name]
             fence_key.is_shut = name not in opened
@@ -246,14 +259,14 @@ class HeldGroups:
             )
         for name in (self._awake.keys() & opened) - self._moved:
             held = self._awake[name]
-            if held.is_planned and held.users and held.tenure.ends_at == math.inf and held.is_led:
+            if held.is_planned and held.users and held.tenure.ends_at == math.inf and held.uses_gate:
                 del self._awake[name]
                 held.fence_key.resting += 1
         self._renew_open_keys(now)
 
     @property
     def shut(self) -> frozenset[str]:
-        """Groups that are led and that the fence keeps silent all the same: it could not be opened in time."""
+        """The groups that this node holds, but that the fence blocks because it could not be opened in time."""
         if not any(fence_key.is_shut for fence_key in self._fence_keys().values()):
             return frozenset()
         return frozenset(filter(self.is_shut, self._groups))
@@ -264,7 +277,7 @@ class HeldGroups:
         return held is not None and held.fence_key.is_shut and held.users > 0 and held.tenure.remaining_seconds > 0
 
     def reopen(self, still_open: Collection[str]) -> None:
-        """Renew all keys with the next turn: some groups are closed, or all are."""
+        """Make the next job renew all keys, because some or all groups were closed unexpectedly."""
         for name, fence_key in self._fence_keys().items():
             fence_key.is_due = True
             if name not in still_open:
@@ -296,7 +309,7 @@ class HeldGroups:
     def _follow(self, tenure: Tenure) -> HeldGroup:
         fence_key = self._shared.get(tenure.lease) or (self._share(tenure.lease) if tenure.shares_lease else None)
         if fence_key is None:
-            # or a renewal for the tenure before could close the fence for this one
+            # Otherwise a renewal for the previous tenure could close the fence for the new tenure.
             self._thread.stop_renewing(tenure.group)
             stop = tenure.follow(partial(self._move, tenure.group))
             return HeldGroup(tenure, FenceKey(tenure.group, partial(self._until, tenure), stop), stop)
@@ -304,7 +317,7 @@ class HeldGroups:
         return HeldGroup(tenure, fence_key, tenure.follow_end(partial(self._end, tenure.group)))
 
     def _share(self, lease: Lease) -> FenceKey | None:
-        """Take a gate for a lease; None if all are in use, so that each group is opened by itself."""
+        """Allocate a gate for a lease. Return None if all gates are in use: each group then gets its own key."""
         taken = {fence_key.name for fence_key in self._shared.values()}
         name = next((name for name in GATE_NAMES if name not in taken), None)
         if name is None:
@@ -317,14 +330,14 @@ class HeldGroups:
 
     def _forget(self, held: HeldGroup) -> None:
         held.stop()
-        if held.is_led:
+        if held.uses_gate:
             held.fence_key.groups -= 1
             if not held.fence_key.groups:
                 held.fence_key.stop()
                 self._shared.pop(held.tenure.lease, None)
 
     def _move(self, group: str, valid_until: float) -> None:
-        """Renew a group with a lease of its own, or wake the planner for its end."""
+        """Handle a new end time of a group that has its own key: renew the key, or request a plan."""
         if valid_until > current_time() and self._thread.renews(group):
             self._thread.renew()
             return
@@ -334,10 +347,11 @@ class HeldGroups:
 
     def _renewed(self, lease: Lease, valid_until: float) -> None:
         """Renew all groups of a lease."""
-        gate, goes_on = self._shared[lease], valid_until > current_time()
+        gate = self._shared[lease]
+        goes_on = valid_until > current_time()
         if goes_on and self._thread.renews(gate.name):
             self._thread.renew()
-            if self._given:  # they limit the gate, and may be in the way by now
+            if self._given_up:  # these groups limit the gate, and may have to be closed early by now
                 self._wake()
             return
         self._thread.stop_renewing(gate.name)
@@ -347,28 +361,29 @@ class HeldGroups:
         self._wake()
 
     def _end(self, group: str) -> None:
-        """Queue the closing of a group that is given away; the thread stops renewing its lease until that is planned.
+        """Queue the closing of a group that was given up. The thread stops renewing its gate until the next plan.
 
-        The others stay open for as long as the lease was last renewed for, which is much longer.
+        The gate's other groups stay open meanwhile, because the last renewal lasts much longer than that.
         """
         fence_key = self._groups[group].fence_key
         self._thread.stop_renewing(fence_key.name)
         fence_key.open_until = -math.inf
-        self._given.add(group)
+        self._given_up.add(group)
         self._moved.add(group)
         self._wake()
 
     def _needs_renewal(self, fence_key: FenceKey, now: float) -> bool:
-        """Whether the fence opens for less time than it might: it never does for longer than LONGEST_SECONDS."""
+        """Return whether a key could be open for longer than it is. No key is opened beyond LONGEST_SECONDS."""
         valid_until = fence_key.valid_until() - self._offset
         return self._is_fenced and fence_key.open_until < min(valid_until, now + LONGEST_SECONDS / 2)
 
     def _renew_open_keys(self, now: float) -> None:
         used = {held.fence_key.name: held.fence_key for held in self._awake.values() if held.users}
         used |= {gate.name: gate for gate in self._shared.values() if gate.resting}
-        for name in self._given & self._moved & self._groups.keys():  # their ends are in no `limit` yet
+        for name in self._given_up & self._moved & self._groups.keys():  # their ends are in no `limit` yet
             used.pop(self._groups[name].fence_key.name, None)
-        # The thread keeps today's limit: a plan lifts it before the groups are closed that it is for.
+        # The thread gets a copy of the current limit, because a plan lifts the limit before the groups that caused it
+        # are closed.
         self._thread.set_renewing(
             {name: partial(it.valid_until, it.limit) for name, it in used.items() if it.open_until > now}
         )

@@ -1,11 +1,13 @@
-"""The changes that `address` makes to the kernel, as work that a thread carries out in one go.
+"""All changes that the announcer `address` makes in the kernel. The kernel thread applies them, one job at a time.
 
-Everything that may wait in the kernel is here: a transaction waits while another program loads its rules (500 ms were
-seen), an address waits for any program that changes a device. So none of it runs on the event loop.
+Every call that can block in the kernel is here, so that none runs on the event loop. An nf_tables transaction waits
+while another program loads its rules (500 ms has been observed). An address change waits for any program that is
+changing an interface.
 """
 
 from __future__ import annotations
 
+import enum
 import errno
 import logging
 import math
@@ -28,43 +30,63 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip_announce_arp._fence.fence import Fence
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Guarded, Place
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket, FenceMember, Placement
     from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
 
-#: The two failures of an address that came too late; another try may work.
-OVER, SHUT = "the leadership ended meanwhile", "the fence did not open in time"
+class Cause(enum.Enum):
+    """The kinds of failure that callers treat differently."""
+
+    LATE = enum.auto()
+    """The job ran too late for the lease or the fence. Another attempt may work."""
+    LINK_DOWN = enum.auto()
+    OTHER = enum.auto()
+
+
+@frozen
+class Failure:
+    """Why an address could not be added or removed. `str()` returns the message."""
+
+    message: str
+    cause: Cause = Cause.OTHER
+
+    def __str__(self) -> str:
+        return self.message
+
+
+TENURE_OVER = Failure("the leadership ended meanwhile", Cause.LATE)
+FENCE_CLOSED = Failure("the fence did not open in time", Cause.LATE)
 #: How often to check that the fence is there, and to retry failed work.
 CHECK_SECONDS = 0.5
 
 
 @frozen(kw_only=True)
 class Work:
-    """The steps to take, in this order. Times are readings of time.monotonic()."""
+    """One job for the kernel thread. Its steps run in the order of the fields. Times are by time.monotonic()."""
 
     close: frozenset[str] = frozenset()
     """Groups that may no longer pass the fence."""
-    guard: tuple[Guarded, ...] = ()
-    """Addresses to fence, whether they are up or not, until they are in `unguard`."""
-    unguard: tuple[Guarded, ...] = ()
-    """Addresses that need no fence any more, because they will not be put up here."""
+    to_fence: tuple[FenceMember, ...] = ()
+    """Addresses to keep in the fence, assigned or not, until they appear in `to_unfence`."""
+    to_unfence: tuple[FenceMember, ...] = ()
+    """Addresses that no longer need the fence, because this node will not assign them."""
     parked: Mapping[bytes, bool] = field(factory=dict[bytes, bool])
     """Addresses that another program keeps on this machine (True), or does not keep there any more (False)."""
-    lower: tuple[Place, ...] = ()
-    """Addresses to take off."""
+    remove: tuple[Placement, ...] = ()
+    """Addresses to remove from their interfaces."""
     owned: frozenset[records.Ownership] | None = None
-    """The ownerships to record before an address is put up; None: nothing new."""
+    """The ownerships to record on disk before any address is added; None if the record is up to date."""
     until: Mapping[str, float] = field(factory=dict[str, float])
-    """Until when each key may pass, and each held group that this work is about."""
+    """Until when each key, and each held group that this job concerns, may stay open."""
     renew: frozenset[str] = frozenset()
     """Groups, or keys, to renew in the fence now."""
     fence_keys: Mapping[str, str] = field(factory=dict[str, str])
-    """For groups that are not renewed themselves: which key is renewed for them."""
-    put: tuple[Place, ...] = ()
-    """Addresses to put up. One that this process had put there before is only renewed."""
-    refresh: tuple[Place, ...] = ()
+    """The gate of each group that is not renewed by its own key."""
+    put: tuple[Placement, ...] = ()
+    """Addresses to add. An address that this process has already added is only renewed."""
+    refresh: tuple[Placement, ...] = ()
     """Addresses whose lifetime is to be renewed."""
     check: bool = False
     """Whether to check that the fence is still there."""
@@ -72,10 +94,10 @@ class Work:
     def __bool__(self) -> bool:
         return bool(
             self.close
-            or self.guard
-            or self.unguard
+            or self.to_fence
+            or self.to_unfence
             or self.parked
-            or self.lower
+            or self.remove
             or self.renew
             or self.put
             or self.refresh
@@ -85,58 +107,65 @@ class Work:
 
 @frozen(kw_only=True)
 class Outcome:
-    """The result of the work. Errors are texts, by address."""
+    """The result of a job."""
 
-    failed: Mapping[IPAddress, str] = field(factory=dict[IPAddress, str])
-    still_up: Mapping[IPAddress, str] = field(factory=dict[IPAddress, str])
-    """Addresses that could not be taken off, and why."""
+    failed: Mapping[IPAddress, Failure] = field(factory=dict[IPAddress, Failure])
+    still_up: Mapping[IPAddress, Failure] = field(factory=dict[IPAddress, Failure])
+    """Addresses that could not be removed, and why."""
     opened: frozenset[str] = frozenset()
-    """Groups among the renewed ones that pass now."""
+    """The renewed groups that are open now."""
     lapsed: frozenset[str] = frozenset()
-    """Groups that were silent for a while, because their renewal came late."""
+    """Groups that the fence blocked for a while, because their renewal was late."""
     was_removed: bool = False
-    """Whether another program had removed or changed the fence; it is back."""
+    """Whether another program had removed or changed the fence. The fence has been restored."""
     fence_error: str = ""
 
 
 class Kernel:
-    """Carries out work. One thread at a time.
+    """Applies jobs to the kernel. Used by one thread at a time.
 
-    :param fence: None: there is none.
+    :param fence: None if the node runs without a fence.
     """
 
     def __init__(self, addresses: AddressSocket, fence: Fence | None, lifetime_seconds: int, state_dir: Path) -> None:
-        self._addresses, self._fence, self._lifetime, self._state_dir = addresses, fence, lifetime_seconds, state_dir
-        self._known: dict[tuple[str, int], Place] = {}  # put up by this process and not taken off since
-        self._lives_until: dict[tuple[str, int], float] = {}  # for those, by time.monotonic()
-        self._guarded: set[Guarded] = set()  # fenced also while they are not up
-        self._parked: set[bytes] = set()  # kept here by other programs, and fenced for as long
+        self._addresses = addresses
+        self._fence = fence
+        self._lifetime = lifetime_seconds
+        self._state_dir = state_dir
+        self._known: dict[tuple[str, int], Placement] = {}  # added by this process and not removed since
+        self._lives_until: dict[tuple[str, int], float] = {}  # when each of them expires, by time.monotonic()
+        self._always_fenced: set[FenceMember] = set()  # these stay fenced while they are not assigned
+        self._parked: set[bytes] = set()  # other programs keep these here; they stay fenced for that long
         self._next_check = 0.0  # of the fence, by time.monotonic()
 
     def carry_out(self, work: Work) -> Outcome:
-        """Carry out `work`; a refusal of the kernel is in the outcome, and never raised."""
-        failed: dict[IPAddress, str] = {}
+        """Run one job. Errors from the kernel are returned in the outcome, and never raised."""
+        failed: dict[IPAddress, Failure] = {}
         fence_errors: list[str] = []
-        fence, installs, restores = self._fence, 0, 0
-        opened, lapsed = frozenset(work.renew), frozenset[str]()
+        fence = self._fence
+        installs = 0
+        restores = 0
+        opened = frozenset(work.renew)
+        lapsed = frozenset[str]()
         if fence is not None:
-            installs, restores = fence.installs, fence.restores
+            installs = fence.installs
+            restores = fence.restores
             try:
                 if work.close:
                     fence.close(work.close)
             except OSError as error:
                 fence_errors.append(f"the fence cannot be closed: {error.strerror}")
-        still_up = self._lower(work.lower)
-        if fence is not None and (work.guard or work.unguard or work.parked):
+        still_up = self._remove(work.remove)
+        if fence is not None and (work.to_fence or work.to_unfence or work.parked):
             try:
-                self._guard(fence, work)
+                self._update_members(fence, work)
             except OSError as error:
                 fence_errors.append(f"the fence cannot take an address in: {error.strerror}")
         if work.owned is not None:
             try:
                 records.write_owned(self._state_dir, work.owned)
             except OSError as error:
-                failed = {place.address: f"{error.filename}: {error.strerror}" for place in work.put}
+                failed = {place.address: Failure(f"{error.filename}: {error.strerror}") for place in work.put}
         if fence is not None:
             try:
                 opened, lapsed = self._open(fence, work, installs)
@@ -155,23 +184,24 @@ class Kernel:
         )
 
     def prepare(self, address: IPAddress, device: Device) -> None:
-        """Build the messages that a takeover of the address needs. May be called from any thread."""
+        """Build the messages that a failover of the address needs. May be called from any thread."""
         set_address(address, device.ifindex, device.name, lifetime_seconds=self._lifetime, is_new=True)  # it is cached
 
     def renew(self, until: Mapping[str, float]) -> Outcome | None:
-        """Renew groups that are open in the fence, and now and then check that the fence is there.
+        """Renew the open groups in the fence, and periodically check that the fence still exists.
 
-        Return None when all went as usual.
+        Return None if nothing unusual happened.
 
         :param until: as `Work.until`, but only for the keys to renew.
         """
         fence = self._fence
         if fence is None:
             return None
-        installs, restores = fence.installs, fence.restores
+        installs = fence.installs
+        restores = fence.restores
         try:
             if (now := time.monotonic()) >= self._next_check:
-                self._next_check = now + CHECK_SECONDS / 2  # or a call that is a little early would be skipped
+                self._next_check = now + CHECK_SECONDS / 2  # half, or a slightly early call would skip the check
                 fence.check()
             renewal = fence.renew(until)
             if fence.installs != installs:  # new tables are closed for all groups
@@ -206,12 +236,12 @@ class Kernel:
         described = fence.describe()
         return {PLACES_KEYS[described["layout"]]: [place.describe() for place in places], "fence": described}
 
-    def adopt(self, places: Iterable[Place]) -> None:
-        """Treat the addresses that the previous process put up as this process's own."""
+    def adopt(self, places: Iterable[Placement]) -> None:
+        """Treat the addresses that the previous process added as this process's own."""
         self._known |= {place.key: place for place in places}
 
     def clear(self) -> list[str]:
-        """Take this process's addresses off, and remove the fence; return the failures."""
+        """Remove this process's addresses and the fence; return the errors."""
         places = list(self._known.values())
         errors = self._addresses.delete(places)
         problems = [
@@ -228,49 +258,54 @@ class Kernel:
             records.write_owned(self._state_dir, ())
         return problems
 
-    def _lower(self, places: Iterable[Place]) -> dict[IPAddress, str]:
-        """Take addresses off, but none that this process did not put up."""
-        todo = list(places)  # one may be there twice: of two tenures that ended soon after each other
+    def _remove(self, places: Iterable[Placement]) -> dict[IPAddress, Failure]:
+        """Remove addresses, but only those that this process added. Return the failures."""
+        todo = list(places)  # may have duplicates, if two tenures ended in quick succession
         by_place = {place.key: place for place in todo}
         known = [place for key, place in by_place.items() if key in self._known]
-        still_up: dict[IPAddress, str] = {}
+        still_up: dict[IPAddress, Failure] = {}
         for place, error in zip(known, self._addresses.delete(known), strict=True):
             if error:
-                still_up[place.address] = f"it cannot be taken off {place.device}: {os.strerror(error)}"
+                still_up[place.address] = Failure(f"it cannot be taken off {place.device}: {os.strerror(error)}")
             else:
                 del self._known[place.key]
                 self._lives_until.pop(place.key, None)
-        if led := {(it.subnet, it.index) for it in known if isinstance(it.subnet, IPv6Network)}:
-            self._addresses.delete_routes(led - {(it.subnet, it.index) for it in self._known.values()})
+        routes = {(it.subnet, it.index) for it in known if isinstance(it.subnet, IPv6Network)}
+        if routes:
+            self._addresses.delete_routes(routes - {(it.subnet, it.index) for it in self._known.values()})
         if self._fence is not None:
-            gone = {place.guarded for place in todo if place.address not in still_up}
+            gone = {place.fence_member for place in todo if place.address not in still_up}
             try:
                 self._discard(self._fence, gone)
-            except OSError as error:  # they stay fenced, with nothing to fence
+            except OSError as error:  # harmless: the fence keeps addresses that are gone
                 _logger.debug("fence: addresses cannot be taken out: %s", error)
         return still_up
 
-    def _guard(self, fence: Fence, work: Work) -> None:
-        self._guarded.update(work.guard)
-        self._guarded.difference_update(work.unguard)
+    def _update_members(self, fence: Fence, work: Work) -> None:
+        self._always_fenced.update(work.to_fence)
+        self._always_fenced.difference_update(work.to_unfence)
         if work.parked:
             fence.park(work.parked)
             self._parked.update(key for key, is_parked in work.parked.items() if is_parked)
             self._parked.difference_update(key for key, is_parked in work.parked.items() if not is_parked)
-        fence.add(work.guard)
-        if not work.unguard and not work.parked:
+        fence.add(work.to_fence)
+        if not work.to_unfence and not work.parked:
             return
-        up = {place.guarded for place in self._known.values()}
-        unwanted = (*work.unguard, *(fence.members(work.parked) if work.parked else ()))
-        self._discard(fence, [guarded for guarded in unwanted if guarded not in up])
+        up = {place.fence_member for place in self._known.values()}
+        unwanted = (*work.to_unfence, *(fence.members(work.parked) if work.parked else ()))
+        self._discard(fence, [fence_member for fence_member in unwanted if fence_member not in up])
 
-    def _discard(self, fence: Fence, members: Iterable[Guarded]) -> None:
-        """Take addresses out of the fence that are neither on standby here nor on a device."""
-        fence.discard(member for member in members if member not in self._guarded and member[1] not in self._parked)
+    def _discard(self, fence: Fence, members: Iterable[FenceMember]) -> None:
+        """Remove addresses from the fence, unless they are on standby or parked here."""
+        fence.discard(
+            (group, key)
+            for group, key in members
+            if (group, key) not in self._always_fenced and key not in self._parked
+        )
 
     def _open(self, fence: Fence, work: Work, installs: int) -> tuple[frozenset[str], frozenset[str]]:
         if work.put:
-            fence.add(place.guarded for place in work.put)
+            fence.add(place.fence_member for place in work.put)
         if work.fence_keys:
             fence.lead(work.fence_keys)
         if work.check:
@@ -279,42 +314,44 @@ class Kernel:
         renewal = fence.renew({name: work.until[name] for name in renew if name in work.until})
         if fence.installs != installs:  # new tables are closed for all groups
             renewal = fence.renew({name: end for name, end in work.until.items() if name not in work.fence_keys})
-        led = {group for group, fence_key in work.fence_keys.items() if fence_key in renewal.opened}
-        return renewal.opened | led, renewal.lapsed
+        gated = {group for group, fence_key in work.fence_keys.items() if fence_key in renewal.opened}
+        return renewal.opened | gated, renewal.lapsed
 
-    def lives_until(self, place: Place) -> float:
-        """Return when an address that this process put up is gone by itself, by time.monotonic(), unless renewed.
+    def lives_until(self, place: Placement) -> float:
+        """Return when an address that this process added will expire unless it is renewed, by time.monotonic().
 
-        -inf: there is none. The kernel may need a second more. May be called from any thread.
+        Return -inf for any other address. The kernel may remove it a second late. May be called from any thread.
         """
         return self._lives_until.get(place.key, -math.inf)
 
-    def _put(self, places: list[Place], until: Mapping[str, float], opened: frozenset[str]) -> dict[IPAddress, str]:
-        """Put addresses up; return why that failed for some."""
-        failed: dict[IPAddress, str] = {}
+    def _put(
+        self, places: list[Placement], until: Mapping[str, float], opened: frozenset[str]
+    ) -> dict[IPAddress, Failure]:
+        """Add addresses; return the failures."""
+        failed: dict[IPAddress, Failure] = {}
         again = [place for place in places if place.key in self._known]
         new = [place for place in places if place.key not in self._known]
-        for chunk in self._in_time(new, until, opened, failed):
-            # known before they are sent: should this be cut short, they are taken off all the same
+        for chunk in self._chunk_while_valid(new, until, opened, failed):
+            # Record them before sending, so that they are still removed later if the send is interrupted.
             self._known |= {place.key: place for place in chunk}
             for place, error in zip(chunk, self._addresses.add(chunk, self._lifetime), strict=True):
                 if error:
                     del self._known[place.key]
-                    failed[place.address] = (
+                    failed[place.address] = Failure(
                         f"somebody else has just put it on {place.device}"
                         if error == errno.EEXIST
                         else f"it cannot be put on {place.device}: {os.strerror(error)}{_remedy(error)}"
                     )
             self._note_lifetime(chunk, self._lifetime)
         for place, error in self._renew(again, until, opened, failed):
-            failed[place.address] = f"it cannot be put back on {place.device}: {os.strerror(error)}"
+            failed[place.address] = Failure(f"it cannot be put back on {place.device}: {os.strerror(error)}")
         self._add_routes((it for it in places if it.subnet is not None and it.address not in failed), self._lifetime)
         return failed
 
-    def _add_routes(self, places: Iterable[Place], seconds: int) -> None:
-        """Add routes for the subnets of raised addresses; those of IPv6 last for so many seconds."""
-        led = [place for place in places if place.subnet is not None]
-        for place, error in zip(led, self._addresses.add_routes(led, seconds) if led else (), strict=True):
+    def _add_routes(self, places: Iterable[Placement], seconds: int) -> None:
+        """Add routes for the subnets of assigned addresses. IPv6 routes expire after `seconds`."""
+        routed = [place for place in places if place.subnet is not None]
+        for place, error in zip(routed, self._addresses.add_routes(routed, seconds) if routed else (), strict=True):
             if error:
                 _logger.warning(
                     "no route to subnet=%s by device=%s, so answers may leave elsewhere: %s",
@@ -323,61 +360,63 @@ class Kernel:
                     os.strerror(error),
                 )
 
-    def _refresh(self, work: Work) -> dict[IPAddress, str]:
+    def _refresh(self, work: Work) -> dict[IPAddress, Failure]:
         errors = list(self._renew(list(work.refresh), work.until, None, {}))  # an ended tenure is no failure here
         expiring = (place for place in work.refresh if place.subnet is not None and place.subnet.version == 6)
         self._add_routes(expiring, self._renewed_seconds)
-        return {place.address: f"its lifetime cannot be renewed: {os.strerror(error)}" for place, error in errors}
+        return {
+            place.address: Failure(f"its lifetime cannot be renewed: {os.strerror(error)}") for place, error in errors
+        }
 
     @property
     def _renewed_seconds(self) -> int:
-        """The lifetime that a renewal gives: among thousands, each address is renewed less often."""
+        """The lifetime that a renewal sets. It grows with the number of addresses, as each is renewed less often."""
         if self._fence is None:
             return self._lifetime
         return self._lifetime * math.ceil(len(self._known) / RENEWED_AT_ONCE)  # the fence keeps the network safe
 
     def _renew(
         self,
-        places: list[Place],
+        places: list[Placement],
         until: Mapping[str, float],
         opened: frozenset[str] | None,
-        failed: dict[IPAddress, str],
-    ) -> Iterator[tuple[Place, int]]:
+        failed: dict[IPAddress, Failure],
+    ) -> Iterator[tuple[Placement, int]]:
         """Renew lifetimes; yield each place that the kernel refused, and the errno."""
         lifetime = self._renewed_seconds
-        for chunk in self._in_time(places, until, opened, failed):
+        for chunk in self._chunk_while_valid(places, until, opened, failed):
             errors = self._addresses.renew(chunk, lifetime)
             self._note_lifetime(chunk, lifetime)
             yield from ((place, error) for place, error in zip(chunk, errors, strict=True) if error)
 
-    def _in_time(
+    def _chunk_while_valid(
         self,
-        places: list[Place],
+        places: list[Placement],
         until: Mapping[str, float],
         opened: frozenset[str] | None,
-        failed: dict[IPAddress, str],
-    ) -> Iterator[list[Place]]:
-        """Yield the places that may be put up or renewed, one send at a time; note the others in `failed`.
+        failed: dict[IPAddress, Failure],
+    ) -> Iterator[list[Placement]]:
+        """Yield, in chunks, the addresses that may still be added or renewed. Record the rest in `failed`.
 
-        The clock is read for each send: the process may have been frozen since the one before.
+        The clock is read again for each chunk, because the process may have been frozen since the previous one.
 
-        :param opened: the groups that pass the fence; None: that does not matter.
+        :param opened: the groups for which the fence is open; None skips that check.
         """
         for start in range(0, len(places), MESSAGES_AT_ONCE):
-            chunk: list[Place] = []
+            chunk: list[Placement] = []
             now = time.monotonic()
             for place in places[start : start + MESSAGES_AT_ONCE]:
                 if until.get(place.group, -math.inf) <= now:
-                    failed[place.address] = OVER
+                    failed[place.address] = TENURE_OVER
                 elif self._fence is not None and opened is not None and place.group not in opened:
-                    failed[place.address] = SHUT
+                    failed[place.address] = FENCE_CLOSED
                 else:
                     chunk.append(place)
             if chunk:
                 yield chunk
 
-    def _note_lifetime(self, places: Iterable[Place], seconds: int) -> None:
-        """Note the end of the lifetime that addresses got just now, or may have got."""
+    def _note_lifetime(self, places: Iterable[Placement], seconds: int) -> None:
+        """Record when addresses expire that have, or may have, just received a lifetime of `seconds`."""
         end = time.monotonic() + seconds
         for place in places:
             if place.key in self._known:
@@ -387,6 +426,6 @@ class Kernel:
 def _remedy(error: int) -> str:
     if error == errno.EPERM:
         return " (CAP_NET_ADMIN is needed)"
-    if error == errno.EACCES:  # the kernel's error for a device without IPv6
+    if error == errno.EACCES:  # the kernel's error for an interface without IPv6
         return " (IPv6 is switched off there: sysctl disable_ipv6)"
     return ""

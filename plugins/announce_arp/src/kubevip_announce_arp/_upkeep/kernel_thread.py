@@ -1,9 +1,10 @@
-"""The one thread that works on the kernel: it wakes at once for new work, and reports each outcome to the event loop.
+"""The single thread that changes the kernel. It runs jobs, and reports each outcome to the event loop.
 
-The thread stays, because to get one for each piece of work would add several turns of the event loop to a takeover.
+The thread is permanent, because fetching a thread for each job would add several event loop iterations to a failover.
 
-Renewals of the fence, twenty a second, have a shorter way. The thread gets the groups to renew once; from then on
-it is enough to wake the thread, which asks each group itself until when it may pass. It reports only unusual outcomes.
+The fence is renewed about twenty times a second, so renewals have a fast path. The thread receives the set of groups
+once. After that, a renewal only wakes the thread, which reads each group's end time itself. The thread reports the
+outcome of a renewal only if it is unusual.
 """
 
 from __future__ import annotations
@@ -21,27 +22,29 @@ if TYPE_CHECKING:
 
 
 class KernelThread:
-    """Carries out the kernel's work in one thread, in order, while `run` runs. Event-loop thread only.
+    """Runs jobs in one thread, in order, while `run` runs. Call its methods from the event loop only.
 
     :param failed: called in the event-loop thread with the outcome of an unusual renewal.
     """
 
     def __init__(self, kernel: Kernel, failed: Callable[[Outcome], None]) -> None:
-        self._kernel, self._failed = kernel, failed
+        self._kernel = kernel
+        self._failed = failed
         self._queue: SimpleQueue[Callable[[], None] | Literal["renew", "end"]] = SimpleQueue()
         self._renewing: Mapping[str, Callable[[], float]] = {}  # replaced, never changed: the thread reads it
-        self._is_asked = False  # whether a renewal is in the queue, that will find the newest of everything
+        self._is_asked = False  # whether a renewal is queued; it reads the latest end times when it runs
 
     def carry_out(self, work: Work, done: Callable[[Outcome], None]) -> None:
         """Queue `work` behind all earlier work; `done` is called in the event-loop thread."""
         self._queue.put(lambda: from_thread.run_sync(done, self._kernel.carry_out(work)))
 
     def hand_over(self, seconds: float, done: Callable[[Mapping[str, object] | str], None]) -> Callable[[], None]:
-        """Keep the open groups open for `seconds`, and stop renewing; return how to renew again.
+        """Keep the open groups open for `seconds`, and stop renewing. Return a function that resumes renewing.
 
         :param done: gets the state for the next process, or the reason for a failure.
         """
-        renewing, self._renewing = self._renewing, {}
+        renewing = self._renewing
+        self._renewing = {}
         until = {name: lasts_until() for name, lasts_until in renewing.items()}
         self._queue.put(lambda: from_thread.run_sync(done, self._kernel.hand_over(until, seconds)))
         return lambda: self.set_renewing(renewing)
@@ -49,7 +52,7 @@ class KernelThread:
     def set_renewing(self, until: Mapping[str, Callable[[], float]]) -> None:
         """Set the open groups that `renew` renews, each with a function that returns its end by time.monotonic().
 
-        The function is called in the other thread, at the last moment.
+        The kernel thread calls these functions right before each renewal.
         """
         self._renewing = dict(until)
 
@@ -59,7 +62,7 @@ class KernelThread:
             self._renewing = {name: until for name, until in self._renewing.items() if name != group}
 
     def renews(self, group: str) -> bool:
-        """Return whether `renew` is enough for that group."""
+        """Return whether `renew` covers this group."""
         return group in self._renewing
 
     def renew(self) -> None:
@@ -69,7 +72,7 @@ class KernelThread:
             self._queue.put("renew")
 
     async def run(self) -> None:
-        """Run until cancelled; work that was handed over is carried out and reported before this returns."""
+        """Run until cancelled. Jobs that are already queued are finished and reported before this returns."""
         async with create_task_group() as tg:
             tg.start_soon(partial(to_thread.run_sync, self._work, limiter=CapacityLimiter(1)))
             try:
@@ -85,5 +88,5 @@ class KernelThread:
                 from_thread.run_sync(self._failed, outcome)
 
     def _renew(self) -> Outcome | None:
-        self._is_asked = False  # first: a later renewal may be missed
+        self._is_asked = False  # reset first, or a request that arrives meanwhile would be lost
         return self._kernel.renew({group: until() for group, until in self._renewing.items()})

@@ -1,8 +1,9 @@
-"""Tracks an instance's addresses on this machine: in its record, which identifies leftovers, and in its last will.
+"""Tracks which addresses an instance owns on this machine, so that they can be removed after a crash.
 
-The record comes before an address is put up, and stays: only an address that it names is ever taken for a leftover. The
-will has only the addresses that may be up now, as the machine or another program may have an address once it was taken
-off.
+Two lists exist. The record on disk is written before an address is added, and keeps the address afterwards. At startup,
+only an address in the record is treated as a leftover. The cleanup action, which the keeper runs if this process dies,
+lists only the addresses that may be assigned now. The reason is that another program may take an address once kubevip
+has removed it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from kubevip import Host, IPAddress
-    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_announce_arp._upkeep.addresses import Placement
     from kubevip_netfilter.devices import AddressEvent
 
 
@@ -30,22 +31,24 @@ class OwnedAddresses:
     """
 
     def __init__(self, host: Host, table: str) -> None:
-        self._host, self._table = host, table
-        self._limiter, self._recording = CapacityLimiter(1), Batches(self._write_record)
+        self._host = host
+        self._table = table
+        self._limiter = CapacityLimiter(1)
+        self._recording = Batches(self._write_record)
         self._owned: set[Ownership] = set()
         self._recorded: frozenset[Ownership] = frozenset()
-        self._willed: dict[str, int] = {}  # as the will has them
-        self._places: set[tuple[str, int]] = set()  # where this process has ever put an address, as `Place.key`
+        self._in_cleanup: dict[str, int] = {}  # the interface index of each address in the cleanup action
+        self._places: set[tuple[str, int]] = set()  # where this process has ever put an address, as `Placement.key`
 
     def owns(self, entry: AddressEvent) -> bool:
-        """Whether this process put an address where the kernel says that it is.
+        """Return whether this process added the address that a kernel event or listing describes.
 
-        The address may have been taken off again, by an event that was not read yet. While it is up it is ours also
-        when another program made it permanent, since the next renewal takes that back.
+        The address may have been removed since, by an event that has not been read yet. An assigned address is ours
+        even if another program made it permanent, because the next renewal reverts that.
         """
         if not entry.is_host_address:
             return False
-        if self._willed.get(text := str(entry.address)) == entry.ifindex:
+        if self._in_cleanup.get(text := str(entry.address)) == entry.ifindex:
             return True
         return not entry.is_permanent and (text, entry.ifindex) in self._places
 
@@ -53,10 +56,10 @@ class OwnedAddresses:
         """Write the records that `record` asks for, until cancelled."""
         await self._recording.run()
 
-    async def record(self, place: Place) -> None:
+    async def record(self, place: Placement) -> None:
         """Record that this instance is to own an address.
 
-        Several are recorded at once, and each record replaces the one before: one is written for all that wait.
+        Each write replaces the whole record, so concurrent calls share one write.
 
         :raises OSError: when it cannot be written.
         """
@@ -75,11 +78,11 @@ class OwnedAddresses:
         self._recorded = owned
         return None
 
-    def add(self, places: Iterable[Place]) -> frozenset[Ownership] | None:
-        """Add places to the will; return the ownerships to record before they are put up, None if all are recorded."""
+    def add(self, places: Iterable[Placement]) -> frozenset[Ownership] | None:
+        """Add addresses to the cleanup action. Return the ownerships to record first, or None if all are recorded."""
         devices = {place.key: place.device for place in places}
         self._places.update(devices)
-        self._leave_will(dict(devices.keys()))
+        self._update_cleanup(dict(devices.keys()))
         new = {Ownership(text, name) for (text, _), name in devices.items() if (text, name) not in self._recorded}
         if not new:
             return None
@@ -87,18 +90,18 @@ class OwnedAddresses:
         self._recorded = frozenset(self._owned)
         return self._recorded
 
-    def remove(self, lowered: Iterable[IPAddress], held: Collection[IPAddress]) -> None:
-        """Take the lowered addresses out of the will, but not the ones that are held again."""
-        gone = {str(address): None for address in lowered if address not in held}
-        self._leave_will(gone)
+    def remove(self, removed: Iterable[IPAddress], held: Collection[IPAddress]) -> None:
+        """Drop removed addresses from the cleanup action, unless they are held again."""
+        gone = {str(address): None for address in removed if address not in held}
+        self._update_cleanup(gone)
 
-    def _leave_will(self, changes: Mapping[str, int | None]) -> None:
-        """Change the index of the device for some addresses; None: they are on none any more."""
-        if all(self._willed.get(address) == index for address, index in changes.items()):
+    def _update_cleanup(self, changes: Mapping[str, int | None]) -> None:
+        """Update the interface index of addresses in the cleanup action. None drops the address."""
+        if all(self._in_cleanup.get(address) == index for address, index in changes.items()):
             return
         for address, index in changes.items():
             if index is None:
-                self._willed.pop(address, None)
+                self._in_cleanup.pop(address, None)
             else:
-                self._willed[address] = index
-        self._host.will(will.ORDER, will.FUNCTION, will.make(self._table, self._willed))
+                self._in_cleanup[address] = index
+        self._host.will(will.ORDER, will.FUNCTION, will.make(self._table, self._in_cleanup))

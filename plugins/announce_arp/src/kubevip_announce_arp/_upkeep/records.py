@@ -1,4 +1,4 @@
-"""The records of an instance on disk: which addresses it put on which devices, and which its group has announced."""
+"""An instance's records on disk: the addresses that it assigned, and the addresses that were ever announced."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-OWNED, ANNOUNCED = "owned.json", "announced.json"
+OWNED = "owned.json"
+ANNOUNCED = "announced.json"
 
 
 class Ownership(NamedTuple):
-    """An address that this instance put on a device."""
+    """An address that this instance put on an interface."""
 
     address: str
     device: str
@@ -34,17 +35,17 @@ def boot_id() -> str:
 
 
 def write_owned(directory: Path, owned: Iterable[Ownership]) -> None:
-    """Replace the record of owned addresses, before one is put on a device.
+    """Replace the record of owned addresses, before one is put on an interface.
 
-    Addresses on devices do not outlive a reboot. So the record names the boot that it is about, and it is not synced to
-    the disk, because a takeover waits for it.
+    Addresses do not survive a reboot, so the record names the boot that it belongs to. It is not synced to disk,
+    because a failover waits for this write.
     """
     content = {"boot": boot_id(), "addresses": [it._asdict() for it in sorted(owned)]}
     _replace(directory / OWNED, content, sync=False)
 
 
 def read_owned(directory: Path) -> frozenset[Ownership]:
-    """Return which addresses this instance put on devices since the machine booted."""
+    """Return which addresses this instance put on interfaces since the machine booted."""
     content = _read(directory / OWNED)
     if content.get("boot") != boot_id():
         return frozenset()

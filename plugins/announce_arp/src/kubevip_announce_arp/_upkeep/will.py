@@ -1,6 +1,6 @@
-"""The last will of an instance: the parent process withdraws the addresses of a process that died.
+"""The cleanup action of an instance: the keeper runs it to withdraw the addresses of a process that died.
 
-Standard library only, and no more of this package than the encoders: the calling process may have nothing else.
+This module imports only the standard library and the encoders, because the calling process may have nothing else.
 """
 
 from __future__ import annotations
@@ -20,32 +20,33 @@ from kubevip_netfilter.nftables_orders import secret_of
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 FUNCTION = "kubevip_announce_arp._upkeep.will:withdraw"
-ORDER = 10  # before any election's, which lets another node take over
+ORDER = 10  # runs before the action of any election, which lets another node take over
 
-#: The next holder may share this machine's processors, so tidying up begins this much later.
-_QUIET_SECONDS, _QUIET_SECONDS_PER_ADDRESS = 0.05, 0.00015
+#: The pause before the addresses are removed, because the next holder may share this machine's CPUs.
+_QUIET_SECONDS = 0.05
+_QUIET_SECONDS_PER_ADDRESS = 0.00015
 #: For more keys a transaction is quicker.
-_MOST_ORDERS = 64
+_MAX_ORDERS = 64
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: To close these sockets takes the kernel 25 ms, or as long as another program's transaction. The fence is closed by
-#: then, so the process reports first and then ends.
+#: Sockets that are deliberately not closed. Closing them takes the kernel 25 ms, or as long as another program's
+#: transaction. The fence is already closed by then, so the process reports that first, and then exits.
 _left_open: list[object] = []
 
 
 def make(table: str, addresses: dict[str, int]) -> bytes:
-    """Write a will: the fence's tables ("" = none), and the index of the device that each address may be on."""
+    """Return the payload for `withdraw`: the fence's table name ("" = none), and each address's interface index."""
     return json.dumps({"table": table, "addresses": addresses}).encode()
 
 
 def withdraw(payload: bytes) -> Iterator[None]:
     """Close the fence, then remove the addresses; end when the kernel has acknowledged both.
 
-    Yields when no address answers any more, and the peers wait only for that: to remove a thousand addresses takes the
-    kernel tens of milliseconds.
+    This generator yields as soon as no address answers any more. The peers wait only for that moment, because removing
+    a thousand addresses takes the kernel tens of milliseconds.
 
     :raises OSError: when the kernel refuses: something of the instance may still be up.
     """
@@ -59,10 +60,11 @@ def withdraw(payload: bytes) -> Iterator[None]:
 
 
 def _close(table: str) -> bool:
-    """Close the fence; return False if it may not silence the addresses, as when another program has replaced it.
+    """Close the fence. Return False if it may fail to block the addresses, as when another program replaced it.
 
-    A few groups are closed by orders, so that the peers wait for no program that loads a ruleset. The dead process may
-    have one more order under way for a group, and one key opens nothing.
+    A few groups are closed by orders (control packets), so that the peers need not wait for a program that is loading a
+    ruleset. One more order of the dead process may still arrive for a group. That is harmless, because a single key
+    opens nothing.
     """
     netlink = NftablesSocket()
     _left_open.append(netlink)
@@ -83,7 +85,7 @@ def _close(table: str) -> bool:
 
 
 def _delete_keys(netlink: NftablesSocket, table: str) -> bool:
-    """Order the first keys deleted; return whether both tables obeyed, which a copy does not."""
+    """Delete the first keys by orders. Return whether both tables executed them, which a restored copy does not."""
     rules = netlink.rules(INET, table, TAKES_ORDERS[INET])
     if not rules or not (secret := secret_of(rules[0])):
         return False
@@ -91,7 +93,7 @@ def _delete_keys(netlink: NftablesSocket, table: str) -> bool:
     _left_open.append(orders)
     orders.begin(secret)
     numbers = [CLOSED << 1, *(int.from_bytes(key, sys.byteorder) for key in _keys(netlink, table))]
-    return orders.carry_out([order(DELETE_KEY, number >> 1, number & 1) for number in numbers[:_MOST_ORDERS]])
+    return orders.carry_out([order(DELETE_KEY, number >> 1, number & 1) for number in numbers[:_MAX_ORDERS]])
 
 
 def _keys(netlink: NftablesSocket, table: str) -> set[bytes]:

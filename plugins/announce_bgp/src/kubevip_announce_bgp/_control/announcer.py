@@ -1,7 +1,7 @@
-"""The part that both announcers share: it sends a worker the routes, their tenures and each renewal of a lease.
+"""The base of both announcers: it sends a worker process the routes, their tenures, and each renewal of a lease.
 
-Routes only steer. The fence of the announcer "address" alone guarantees one holder, so a takeover waits for no answer
-of the worker. `_protocol/table.py` has the orders.
+Routes only steer traffic. Split brain is prevented by the fence of the announcer "address", so a failover does not wait
+for the worker to reply. `_protocol/table.py` lists the messages ("orders") to the worker.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ if TYPE_CHECKING:
     from kubevip_announce_bgp._control.process import WorkerProcess
     from kubevip_announce_bgp._protocol.table import Route
 
-#: Routes that the version before an upgrade announced go after this long, unless this version has taken them over.
+#: After an upgrade, the previous version's routes are withdrawn after this time, unless this version took them over.
 _ADOPTION_SECONDS = 30.0
 
-_ADDRESSES_PER_TURN = 100
+_ADDRESSES_PER_CHUNK = 100
 
-#: An outdated worker refuses a route with more fields.
+#: The number of `Route` fields that an outdated worker accepts.
 _FIRST_ROUTE_FIELDS = 5
 
 
 @define(eq=False)
 class Address:
-    """A virtual IP that is prepared or announced. `users` counts these two."""
+    """A virtual IP that is prepared or announced. `users` counts the active calls of `prepare` and `announce`."""
 
     vip: VirtualIP
     text: str
@@ -83,7 +83,8 @@ class RouteAnnouncer(ABC):
         self._deadlines: dict[Lease | Tenure, _Deadline] = {}
         self._silenced: WeakSet[Tenure] = WeakSet()
         self._adopted: dict[str, list[int]] = {}  # the tenures of the version before, by group
-        self._last_number = self._puts = 0
+        self._last_number = 0
+        self._puts = 0
         self._health_changed = Event()
 
     @abstractmethod
@@ -99,7 +100,7 @@ class RouteAnnouncer(ABC):
 
     @abstractmethod
     def send_settings(self) -> None:
-        """Send the worker its order "configure"."""
+        """Send the worker its "configure" message."""
 
     @abstractmethod
     def apply_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
@@ -107,17 +108,18 @@ class RouteAnnouncer(ABC):
 
     @abstractmethod
     async def clean_up(self) -> None:
-        """Remove the traces of a worker that is dead."""
+        """Remove what a dead worker left behind."""
 
     def describe_state(self) -> Mapping[str, object]:
         """Return the announcer's own part of a handover."""
         return {}
 
     async def adopt(self, handover: Handover) -> bool:
-        """Go on with the worker and the routes of the version before; return False if that cannot be."""
+        """Take over the worker and the routes of the previous version; return False if that is impossible."""
         state: Mapping[str, Any] = handover.state
         if is_adopted := await self._worker.adopt(state["worker"], handover.descriptors[0]):
-            self._adopted, self._last_number = state["tenures"], state["last_number"]
+            self._adopted = state["tenures"]
+            self._last_number = state["last_number"]
         return is_adopted
 
     async def run(self) -> None:
@@ -129,7 +131,7 @@ class RouteAnnouncer(ABC):
             while True:
                 await self._health_changed.wait()
                 self._health_changed = Event()
-                async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_TURN):
+                async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_CHUNK):
                     if (health := self.find_health(address)) != address.health.value:
                         address.health.set(health)
 
@@ -138,7 +140,7 @@ class RouteAnnouncer(ABC):
         self.send_settings()
         for holding in self._holdings.values():
             self._send_holding(holding)
-        async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_TURN):
+        async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_CHUNK):
             if address.holding is not None:
                 self._send_routes(address.holding, [address])
 
@@ -150,7 +152,7 @@ class RouteAnnouncer(ABC):
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
-        """Keep the routes to an address while the body runs. Without a way to the network it reports a failure."""
+        """Announce the routes to an address while the body runs. Report a failure while they cannot be announced."""
         with self._using(vip) as address:
             if not await self.raise_all([(vip, tenure)]):
                 raise AnnounceError(f"virtual IP {vip.name}: this node no longer leads {tenure.group}")
@@ -168,7 +170,9 @@ class RouteAnnouncer(ABC):
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Send the routes of prepared addresses to the worker, and return their names."""
-        raised, added, now = set[str](), dict[_Holding, list[Address]](), current_time()
+        raised = set[str]()
+        added = dict[_Holding, list[Address]]()
+        now = current_time()
         for vip, tenure in led:
             address = self._addresses.get(str(vip.address))
             if address is None or tenure.valid_until <= now or tenure in self._silenced:
@@ -186,14 +190,17 @@ class RouteAnnouncer(ABC):
         return raised
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
-        """Withdraw the routes of these tenures. The next holder outbids a route that a router still has."""
+        """Withdraw the routes of these tenures.
+
+        If a router keeps a route, the next holder's better MED overrides it.
+        """
         self._silenced.update(tenures)
         self._end(tenures)
         return True
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Leave the worker to the next version; the elections have lengthened the leases already."""
+        """Hand the worker over to the next version. The elections have already extended their leases."""
 
         def describe() -> Handover:
             worker, descriptors = self._worker.describe()

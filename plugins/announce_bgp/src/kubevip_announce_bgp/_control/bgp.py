@@ -33,21 +33,22 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.bgp")
 
-#: Password files, and the way to routers that are not up, are looked at this often.
+#: How often to re-read password files, and to look up the route to routers whose session is down.
 _POLL_SECONDS = 2.0
 
-#: All nodes notice within so long that a router has closed their connections, or that its links are down.
+#: The time within which all nodes notice that a router has closed their connections, or that its links are down.
 _SETTLE_SECONDS = 1.0
 
 #: A router that has not answered for this long counts as failed.
 _CONNECT_SECONDS = 4.0
 
-#: A start waits at most so long for its first peering, so that the node takes no address that it cannot announce.
+#: How long startup waits for the first BGP session, so that the node takes no address that it cannot announce.
 _START_SECONDS = 20.0
 
-#: The routes of a start count as complete when none was added for so long, which is more than an anycast group waits
-#: for its checks; at the latest after the longer time.
-_QUIET_SECONDS, _LONGEST_START_SECONDS = 5.0, 60.0
+#: After startup, the set of routes counts as complete when none was added for _QUIET_SECONDS. That is longer than an
+#: anycast group waits for its checks. _LONGEST_START_SECONDS limits the wait.
+_QUIET_SECONDS = 5.0
+_LONGEST_START_SECONDS = 60.0
 
 
 def _wall_clock() -> float:
@@ -60,10 +61,10 @@ class _Peer:
 
     config: PeerConfig
     session: Session | None = None
-    obstacle: str = ""
+    setup_error: str = ""
     is_planned: bool = False
     former_name: str = ""
-    """Its name before the last edit. Addresses get their edits a moment later, and may use that name until then."""
+    """The peer's name before the last edit. Addresses get their edits slightly later, and may still use it."""
     report: Mapping[str, Any] = field(factory=dict[str, Any])  # Any: JSON
     was_up: bool = False
     logged: str = ""
@@ -80,19 +81,19 @@ class _Peer:
 
     @property
     def problem(self) -> str:
-        """Why the peering is not up, or carries less than it should; "" without a problem."""
+        """Why the session is down or degraded; "" if it has no problem."""
         if not self.is_up:
-            return self.obstacle or self.report.get("problem") or (self._silence if self.is_overdue else "")
+            return self.setup_error or self.report.get("problem") or (self._timeout_problem if self.is_overdue else "")
         if missing := [it for it in self.config.carried if it not in self.report["families"]]:
             if self.session is not None and missing[0] not in self.session.next_hops:
                 return f"this node has no next hop for {missing[0]} routes; set nextHops"
             return f"the router takes no {missing[0]} routes with this next hop; enable them there, or set families"
         if self.config.bfd is not None and not self.report["is_bfd_up"] and self.is_overdue:
             return self.report["problem"] or "BFD gets no answer; enable it on the router, or leave out bfd"
-        return self.obstacle
+        return self.setup_error
 
     @property
-    def _silence(self) -> str:
+    def _timeout_problem(self) -> str:
         if self.config.passive:
             return "the router has not connected; check its neighbor, the password and the firewall"
         return "the router does not answer; check the address, the password, multihop, ttlSecurity and the firewall"
@@ -104,25 +105,37 @@ class BgpAnnouncer(RouteAnnouncer):
     def __init__(self, config: BgpConfig, host: Host) -> None:
         super().__init__(WorkerProcess("ExaBGP", "kubevip_announce_bgp._worker.launch", host))
         self.is_settled = Event()
-        """Set when a peering has come up, all have failed, or ExaBGP has."""
-        self._config, self._host, self.watchdog_seconds = config, host, config.watchdog
+        """Set when a session has come up, when all sessions have failed, or when ExaBGP has failed."""
+        self._config = config
+        self._host = host
+        self.watchdog_seconds = config.watchdog
         self._peers = {name: _Peer(it) for name, it in config.peers_of(host.node_name).items()}
         self._reconfigured = Event()
         self._aggregates: dict[str, Counter[str]] = {}  # the groups of the addresses that share each
         self._seen: object = None
-        self._is_starting, self._is_sending_state = True, False
+        self._is_starting = True
+        self._is_sending_state = False
 
     def reconfigure(self, config: BgpConfig) -> bool:
-        """Go on with changed settings; only the peerings that differ are made anew."""
-        old, self._config, self.watchdog_seconds = self._config, config, config.watchdog
-        before, wanted = self._peers, config.peers_of(self._host.node_name)
+        """Apply a changed configuration. Only the sessions that differ are restarted."""
+        old = self._config
+        self._config = config
+        self.watchdog_seconds = config.watchdog
+        before = self._peers
+        wanted = config.peers_of(self._host.node_name)
         former_names = _find_renamed({name: it.config for name, it in before.items()}, wanted)
         self._peers = dict[str, _Peer]()
         for name, settings in wanted.items():
             former_name = former_names.get(name, "")
-            peer = before.get(former_name or ("" if name in former_names.values() else name)) or _Peer(settings)
+            if former_name:
+                peer = before.get(former_name)
+            elif name in former_names.values():  # the peer that had this name was renamed
+                peer = None
+            else:
+                peer = before.get(name)
+            peer = peer or _Peer(settings)
             if peer.session and (keys := _find_connection_edits(old, peer.config, config, settings)):
-                self._host.note_interruption(keys, f"the peering with {name} is made anew")
+                self._host.note_interruption(keys, f"the BGP session with {name} is restarted")
             session = peer.session and peer.session._replace(name=name)
             self._peers[name] = evolve(peer, config=settings, session=session, is_planned=False)
             self._peers[name].former_name = former_name
@@ -138,15 +151,16 @@ class BgpAnnouncer(RouteAnnouncer):
         except AnnounceError:
             return False  # its restart reports why
         self.forget(address)
-        address.vip, address.routes = vip, routes
+        address.vip = vip
+        address.routes = routes
         if address.holding is not None:
             self._send_routes(address.holding, [address])
         self._health_changed.set()
         return True
 
     async def relieve(self) -> None:
-        """Let routers with graceful restart keep the routes: this node stops; see `kubevip.abc.SupportsRelief`."""
-        # A tenure with a rank, or by VRRP, has one holder: that group moves, and its routes go.
+        """Let routers with graceful restart keep the routes while this node stops; see `kubevip.abc.SupportsRelief`."""
+        # A ranked or VRRP tenure has a single holder. Such a group moves to another node, so its routes are withdrawn.
         staying = [it.number for it in self._holdings.values() if not it.tenure.rank and not it.tenure.needs_probes]
         self._worker.send({"do": "retain", "tenures": staying})
 
@@ -162,7 +176,8 @@ class BgpAnnouncer(RouteAnnouncer):
         with move_on_after(_LONGEST_START_SECONDS):
             await self.is_settled.wait()
             while any(it.config.graceful_restart for it in self._peers.values()):
-                puts, is_ready = self._puts, not any(it.is_unready for it in problems_of(await self._host.status()))
+                puts = self._puts
+                is_ready = not any(it.is_unready for it in problems_of(await self._host.status()))
                 await sleep(_QUIET_SECONDS)
                 if is_ready and puts == self._puts:
                     break
@@ -170,12 +185,14 @@ class BgpAnnouncer(RouteAnnouncer):
         self.send_settings()
 
     async def adopt(self, handover: Handover) -> bool:
-        """Go on with the sessions of the version before, too."""
+        """Also take over the BGP sessions of the previous version."""
         if is_adopted := await super().adopt(handover):
             state: Mapping[str, Any] = handover.state
             for name, (session, report, since) in state["peers"].items():
                 if (peer := self._peers.get(name)) is not None:
-                    peer.session, peer.report, peer.since = read_session(session), report, since
+                    peer.session = read_session(session)
+                    peer.report = report
+                    peer.since = since
                     peer.was_up = peer.is_up
             self._worker.problem = ""
             self._review_peers()
@@ -210,7 +227,7 @@ class BgpAnnouncer(RouteAnnouncer):
         }
 
     def find_routes(self, vip: VirtualIP) -> Sequence[Route]:
-        """Return the routes to an address; an aggregate draws the traffic of all its addresses, so one group has it."""
+        """Return the routes to an address. An aggregate attracts all its addresses, so only one group may use it."""
         routes = make_routes(vip)
         aggregates = list(_find_aggregates(vip, routes))
         for prefix in aggregates:
@@ -250,7 +267,7 @@ class BgpAnnouncer(RouteAnnouncer):
             )
         reasons = "; ".join(f"{name}: {it.problem or 'connecting'}" for name, it in peers.items())
         why = self._worker.problem or reasons or f"this node has no peer for its {family} route"
-        return Health(level=Level.FAILED, reason=f"no BGP peering carries it ({why})", settle_seconds=settle_seconds)
+        return Health(level=Level.FAILED, reason=f"no BGP session carries it ({why})", settle_seconds=settle_seconds)
 
     def send_settings(self) -> None:
         """Send the worker the sessions."""
@@ -279,8 +296,9 @@ class BgpAnnouncer(RouteAnnouncer):
         """Do nothing: the routers have dropped the routes with the connections."""
 
     async def _plan(self, peer: _Peer) -> None:
-        """Give a peer its session, or the reason why it has none. A session that is up stays while its settings do."""
-        config, node = peer.config, self._host.node_name
+        """Compute a peer's session, or the reason why it has none. A session that is up stays unless it is edited."""
+        config = peer.config
+        node = self._host.node_name
         try:
             if peer.is_planned and peer.is_up and peer.session is not None:
                 if config.password_file is not None:
@@ -291,15 +309,18 @@ class BgpAnnouncer(RouteAnnouncer):
                     lambda: make_session(self._config, config, address, node, self._host.machine)
                 )
                 self._check_session(peer, session)
-                peer.session, peer.is_planned = session, True
-            peer.obstacle = ""
+                peer.session = session
+                peer.is_planned = True
+            peer.setup_error = ""
         except (AnnounceError, OSError) as error:
-            peer.obstacle = str(error) if isinstance(error, AnnounceError) else f"{config.interface}: {error.strerror}"
-            if not peer.is_up:  # an edit that cannot work leaves the peering as it is
+            peer.setup_error = (
+                str(error) if isinstance(error, AnnounceError) else f"{config.interface}: {error.strerror}"
+            )
+            if not peer.is_up:  # an edit that cannot work leaves the BGP session as it is
                 peer.session = None
 
     def _check_session(self, peer: _Peer, session: Session) -> None:
-        """Refuse a session that another peer or program is in the way of.
+        """Refuse a session that conflicts with another peer or program.
 
         :raises AnnounceError: naming that peer, or the port.
         """
@@ -322,8 +343,13 @@ class BgpAnnouncer(RouteAnnouncer):
             if not peer.report:  # the worker has not begun to connect
                 peer.changed_at = current_time()
             if peer.is_up != peer.was_up:
-                peer.was_up, peer.logged, peer.since, peer.changed_at = peer.is_up, "", _wall_clock(), current_time()
-                logger.log(logging.INFO if peer.is_up else logging.WARNING, "peering %s peer=%s", _state(peer), name)
+                peer.was_up = peer.is_up
+                peer.logged = ""
+                peer.since = _wall_clock()
+                peer.changed_at = current_time()
+                logger.log(
+                    logging.INFO if peer.is_up else logging.WARNING, "BGP session %s peer=%s", _state(peer), name
+                )
             if peer.problem != peer.logged and not self._worker.problem:
                 peer.logged = peer.problem
                 if peer.problem:
@@ -341,6 +367,7 @@ class BgpAnnouncer(RouteAnnouncer):
 
     def _describe_peer(self, name: str, peer: _Peer) -> dict[str, object]:
         config = peer.config
+        bfd = "up" if peer.report.get("is_bfd_up") else "down"
         return {
             "name": name,
             "address": peer.session.address if peer.session is not None else str(config.address or config.interface),
@@ -349,13 +376,14 @@ class BgpAnnouncer(RouteAnnouncer):
             "since": peer.since,
             "problem": self._worker.problem or peer.problem,
             "routes_sent": peer.report.get("routes_sent", 0),
-            "bfd": None if config.bfd is None else "up" if peer.report.get("is_bfd_up") else "down",
+            "bfd": None if config.bfd is None else bfd,
         }
 
 
 def _find_connection_edits(old: BgpConfig, old_peer: PeerConfig, new: BgpConfig, new_peer: PeerConfig) -> list[str]:
     """Return the edited keys that belong to a peer's connection, and so cannot change while it is up."""
-    before, after = old.describe_connection(old_peer), new.describe_connection(new_peer)
+    before = old.describe_connection(old_peer)
+    after = new.describe_connection(new_peer)
     return [key for key, value in after.items() if key in before and before[key] != value]
 
 
@@ -371,9 +399,12 @@ def _state(peer: _Peer) -> str:
 
 
 def _describe_problem(name: str, peer: _Peer) -> ProblemDetail:
-    message, remedy = f"peer {name}: {peer.problem}", "compare the peer's settings with the router's"
+    message = f"peer {name}: {peer.problem}"
+    remedy = "compare the peer's settings with the router's"
     if peer.is_up:
-        return ProblemDetail("peer-degraded", (name,), message, "the peering does less than it should", remedy)
+        return ProblemDetail(
+            "peer-degraded", (name,), message, "the BGP session lacks BFD or an address family", remedy
+        )
     return ProblemDetail("peer-down", (name,), message, "this router sends the node no clients", remedy)
 
 
@@ -383,7 +414,7 @@ def _find_aggregates(vip: VirtualIP, routes: Sequence[Route]) -> Iterator[str]:
 
 @asynccontextmanager
 async def open_announcer(config: BgpConfig, host: Host) -> AsyncGenerator[BgpAnnouncer]:
-    """Run the announcer while the body runs; it enters when its first peering is up, or has had its time."""
+    """Run the announcer while the body runs. The body starts when the first session is up, or after a timeout."""
     announcer = BgpAnnouncer(config, host)
     if host.handed_over is not None:
         await announcer.adopt(host.handed_over)

@@ -1,4 +1,4 @@
-"""Makes a session of a peer's settings: finds the router, the source and the next hops, and reads the password."""
+"""Turns a peer's settings into a session: finds the router, the source and the next hops, and reads the password."""
 
 from __future__ import annotations
 
@@ -23,14 +23,17 @@ if TYPE_CHECKING:
     from kubevip_announce_bgp._config import BgpConfig, PeerConfig
 
 _HIGHEST_TTL = 255
-_ECHO_REPLY, _ROUTER_ADVERTISEMENT = 129, 134
-_ALL_NODES, _ALL_ROUTERS = "ff02::1", "ff02::2"
+_ECHO_REPLY = 129
+_ROUTER_ADVERTISEMENT = 134
+_ALL_NODES = "ff02::1"
+_ALL_ROUTERS = "ff02::2"
 
 #: An echo request, a router solicitation, and a router advertisement with a lifetime of 0, which offers no route.
 #: FRR and others learn the address of an unnumbered peer only from the last. The kernel fills in the checksums.
 _PROBES = ((b"\x80" + bytes(7), _ALL_NODES), (b"\x85" + bytes(7), _ALL_ROUTERS), (b"\x86" + bytes(15), _ALL_NODES))
 
-_ANSWER_SECONDS, _PAUSE_SECONDS = 0.3, 0.002
+_ANSWER_SECONDS = 0.3
+_PAUSE_SECONDS = 0.002
 
 
 def read_password(peer: PeerConfig) -> str:
@@ -55,13 +58,19 @@ def make_session(
 ) -> Session:
     """Return the session with the router at `address`. It sends nothing.
 
-    :param machine: reads the devices, which takes long beside thousands of addresses; called only for a second family.
+    :param machine: reads the interfaces. That is slow with thousands of addresses, so it is called only if the peer has
+        a second address family.
     :raises AnnounceError: when this machine has no way to the router, or no next hop for any family.
     """
     source = _find_source(peer, address)
     local_asn = peer.local_asn or config.asn
     assert local_asn is not None  # the configuration has one of them
-    asn = peer.asn if isinstance(peer.asn, int) else local_asn if peer.asn == "internal" else None
+    asn: int | None = None  # "external": accept any AS
+    if isinstance(peer.asn, int):
+        asn = peer.asn
+    elif peer.asn == "internal":
+        asn = local_asn
+    default_ttl = _HIGHEST_TTL if asn == local_asn else 1
     if not (next_hops := _find_next_hops(peer, source, machine)):
         raise AnnounceError(f"the device of {source} has no IPv6 address for the routes; set nextHops")
     return Session(
@@ -75,7 +84,7 @@ def make_session(
         interface=peer.interface,
         port=peer.port,
         is_passive=peer.passive,
-        ttl=_HIGHEST_TTL if peer.ttl_security else peer.multihop or (_HIGHEST_TTL if asn == local_asn else 1),
+        ttl=_HIGHEST_TTL if peer.ttl_security else peer.multihop or default_ttl,
         minimum_ttl=peer.minimum_ttl,
         hold_seconds=round(peer.hold_time),
         restart_seconds=round(peer.graceful_restart or 0),
@@ -171,8 +180,8 @@ async def find_neighbour(device: str) -> IPv6Address:
                     address = IPv6Address(sender[0].partition("%")[0])
                     if answer[0] in (_ECHO_REPLY, _ROUTER_ADVERTISEMENT) and address.is_link_local:
                         found.add(address)
-                await sleep(_PAUSE_SECONDS)  # a flood leaves the heartbeat its time
+                await sleep(_PAUSE_SECONDS)  # so that a flood cannot starve the election's heartbeat
     if len(found) != 1:
         who = "several machines answer" if found else "no neighbour answers"
-        raise AnnounceError(f"{who} on {device}; an unnumbered peering needs a link to one router, with IPv6")
+        raise AnnounceError(f"{who} on {device}; an unnumbered peer needs a link to one router, with IPv6")
     return found.pop()

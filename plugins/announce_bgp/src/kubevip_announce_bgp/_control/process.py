@@ -36,11 +36,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.routes")
 
-_PING_SECONDS, _POLL_SECONDS = 0.25, 0.02
+_PING_SECONDS = 0.25
+_POLL_SECONDS = 0.02
 _START_SECONDS = 60.0  # Python and its libraries, on a small and busy machine
 _STOP_SECONDS = GOODBYE_SECONDS + 0.2
 _SYNC_SECONDS = 0.8  # less than an announcer's grace
-_STEADY_SECONDS = 60.0  # after which the pauses between starts begin anew
+_STEADY_SECONDS = 60.0  # a worker that ran this long resets the restart backoff
 
 
 class Controller(Protocol):
@@ -55,7 +56,7 @@ class Controller(Protocol):
         """Apply the worker's report; None: the worker is gone."""
 
     async def clean_up(self) -> None:
-        """Remove the traces of a worker that is dead."""
+        """Remove what a dead worker left behind."""
 
 
 class WorkerProcess:
@@ -67,22 +68,27 @@ class WorkerProcess:
 
     def __init__(self, title: str, module: str, host: Host) -> None:
         self.problem = f"{title} is starting"
-        self._title, self._module, self._host = title, module, host
+        self._title = title
+        self._module = module
+        self._host = host
         self._link: Link | None = None
         self._process: Popen[bytes] | None = None
-        self._pid, self._folder = 0, ""
+        self._pid = 0
+        self._directory = ""
         self._has_unsent = Event()
-        self._unanswered = 0  # pings; counting them makes a pause of the whole machine harmless
-        self._ordered = self._asked = 0  # the number of the last order, and of the last one asked about
+        self._unanswered = 0  # pings; counting them instead of time makes a pause of the whole machine harmless
+        self._ordered = 0  # the number of the last message that callers may wait for
+        self._asked = 0  # the number in the last "sync" message
         self._synced = Latest(0)
-        self._revision, self._needs_newest = REVISION, False
+        self._revision = REVISION
+        self._needs_newest = False
 
     def require_newest(self) -> None:
-        """Replace a worker that has outlived an upgrade, if it is too old for the orders that follow."""
+        """Replace a worker from before an upgrade if it is too old for the messages that follow."""
         self._needs_newest = True
 
     def send(self, order: Mapping[str, object], *, is_awaited: bool = True) -> None:
-        """Send an order without waiting; without a worker it is dropped, as the next worker gets the whole state."""
+        """Send a message without waiting. Without a worker it is dropped, because a new worker gets the whole state."""
         if self._link is not None and not self._is_too_old:
             self._ordered += is_awaited
             self._link.send(order)
@@ -91,7 +97,7 @@ class WorkerProcess:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the worker has outlived an upgrade, and lacks additions to its orders."""
+        """Whether the worker dates from before an upgrade, and does not know the newest message fields."""
         return self._revision < REVISION
 
     @property
@@ -100,12 +106,14 @@ class WorkerProcess:
 
     def describe_problems(self) -> list[ProblemDetail]:
         """Return the problem of a worker that does not run."""
-        consequence, remedy = "this node announces no route", "it is started again; the log says more"
+        consequence = "this node announces no route"
+        remedy = "it is started again; the log says more"
         return [ProblemDetail("route-worker-down", (), self.problem, consequence, remedy)] if self.problem else []
 
     async def wait_until_done(self) -> None:
-        """Return when the orders so far have had their effect, or the worker is late; also under cancellation."""
-        if self._asked < (wanted := self._ordered):
+        """Wait until the worker has applied all messages so far, or until a timeout. Shielded from cancellation."""
+        wanted = self._ordered
+        if self._asked < wanted:
             self._asked = wanted
             self.send({"do": "sync", "number": wanted}, is_awaited=False)
         if self._synced.value < wanted:
@@ -119,18 +127,21 @@ class WorkerProcess:
         """
         if self._link is None or self._link.unsent:
             raise BlockingIOError(f"{self._title} is busy")
-        state = {"format": FORMAT, "pid": self._pid, "folder": self._folder, "ordered": self._ordered}
+        state = {"format": FORMAT, "pid": self._pid, "folder": self._directory, "ordered": self._ordered}
         return {**state, "revision": self._revision, "unread": self._link.unread.decode()}, (
             self._link.socket.fileno(),
         )
 
     async def adopt(self, state: Mapping[str, Any], descriptor: int) -> bool:
-        """Go on with the worker of the version before; return False if it speaks another format, and was ended."""
-        self._pid, self._folder, self._revision = state["pid"], state["folder"], state.get("revision", 0)
+        """Take over the previous version's worker. If it uses another message format, stop it and return False."""
+        self._pid = state["pid"]
+        self._directory = state["folder"]
+        self._revision = state.get("revision", 0)
         self._link = Link(socket.socket(fileno=descriptor), state["unread"].encode())
         self._ordered = self._asked = state["ordered"]
         self._synced.set(self._ordered)
-        if not (is_understood := state["format"] == FORMAT):
+        is_understood = state["format"] == FORMAT
+        if not is_understood:
             await self._end(is_planned=True)
         return bool(is_understood)
 
@@ -138,7 +149,8 @@ class WorkerProcess:
         """Keep the worker running until cancelled; it has ended, and its routes are gone, when this returns."""
         pauses = Backoff()
         while True:
-            began, is_planned = current_time(), True
+            began = current_time()
+            is_planned = True
             try:
                 self.problem = await self._supervise(controller)
                 is_planned = False
@@ -158,7 +170,9 @@ class WorkerProcess:
             link = self._link = self._link or await self._start()
         except OSError as error:
             return f"{self._title} does not start: {error.strerror or error}"
-        self.problem, self._unanswered, why = "", 0, f"{self._title} has died"
+        self.problem = ""
+        self._unanswered = 0
+        why = f"{self._title} has died"
         async with create_task_group() as tg:
             tg.start_soon(self._read, link, controller, tg.cancel_scope)
             tg.start_soon(self._write, link)
@@ -180,39 +194,42 @@ class WorkerProcess:
 
         :raises OSError: when it does not.
         """
-        self._folder = tempfile.mkdtemp(prefix=f"worker-{os.getpid()}-", dir=self._tidy_folder())
+        self._directory = tempfile.mkdtemp(prefix=f"worker-{os.getpid()}-", dir=self._prepare_directory())
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listener:
-            folder = os.open(self._folder, os.O_PATH)
+            directory = os.open(self._directory, os.O_PATH)
             try:
-                listener.bind(f"/proc/self/fd/{folder}/{SOCKET_NAME}")  # the path itself may be too long for a socket
+                # The path itself may be too long for a socket.
+                listener.bind(f"/proc/self/fd/{directory}/{SOCKET_NAME}")
             finally:
-                os.close(folder)
+                os.close(directory)
             listener.listen()
-            # From this thread, which lives as long as the process: the kernel kills the child when its thread ends.
+            # Start it from this thread, which lives as long as the process. PR_SET_PDEATHSIG kills the child when the
+            # thread that started it ends.
             self._process = Popen(  # noqa: ASYNC220
                 [sys.executable, "-P", "-m", self._module],
-                cwd=self._folder,
+                cwd=self._directory,
                 stdin=DEVNULL,
                 stdout=DEVNULL,
                 start_new_session=True,
             )
-            self._pid, self._revision = self._process.pid, REVISION
+            self._pid = self._process.pid
+            self._revision = REVISION
             with move_on_after(_START_SECONDS):
                 while not self._has_exited():  # polls: no event reports a child's end
                     with move_on_after(_PING_SECONDS):
                         await wait_readable(listener)
                         return Link(listener.accept()[0])
-                raise OSError("it ended at once; the log has its last words")
+                raise OSError("it exited at once; the log has its last output")
         raise OSError(f"it is not ready after {_START_SECONDS:g} s")
 
-    def _tidy_folder(self) -> Path:
-        """Return the folder for the directories of workers, without those that dead processes left."""
-        folder = self._host.state_dir / "routes"
-        folder.mkdir(mode=0o700, exist_ok=True)
-        for left in folder.glob("worker-*"):
+    def _prepare_directory(self) -> Path:
+        """Return the parent of the workers' directories, after removing those that dead processes left."""
+        directory = self._host.state_dir / "routes"
+        directory.mkdir(mode=0o700, exist_ok=True)
+        for left in directory.glob("worker-*"):
             if not left.name.startswith(f"worker-{os.getpid()}-"):
                 shutil.rmtree(left, ignore_errors=True)
-        return folder
+        return directory
 
     async def _read(self, link: Link, controller: Controller, scope: CancelScope) -> None:
         with suppress(EOFError):
@@ -240,15 +257,16 @@ class WorkerProcess:
             if is_planned:
                 self._link.send({"do": "stop"})
             self._link.socket.close()
-        self._link, self._asked = None, self._ordered
+        self._link = None
+        self._asked = self._ordered
         self._synced.set(self._ordered)
         if is_planned:
             await self._wait_for_exit()
         if not self._has_exited():
             os.kill(self._pid, signal.SIGKILL)
             await self._wait_for_exit()
-        if self._folder:
-            shutil.rmtree(self._folder, ignore_errors=True)
+        if self._directory:
+            shutil.rmtree(self._directory, ignore_errors=True)
 
     async def _wait_for_exit(self) -> None:
         with move_on_after(_STOP_SECONDS, shield=True):

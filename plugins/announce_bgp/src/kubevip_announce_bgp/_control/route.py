@@ -1,7 +1,7 @@
-"""The announcer "route": routes in a table of the kernel, which a routing daemon of the node passes on.
+"""The announcer "route": writes routes into a kernel routing table, for a routing daemon on the node to export.
 
-The worker deletes a route at its deadline. The control process deletes all when the worker dies, and the keeper when
-the control process dies; after a crash of all three, the next start does.
+The worker deletes a route at its deadline. If the worker dies, the control process deletes all routes. If the control
+process dies, the keeper deletes them. If all three die, the next start deletes them.
 """
 
 from __future__ import annotations
@@ -32,14 +32,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.routes")
 
 #: After the fence is closed, and before other nodes are notified.
-_WILL_ORDER, _WILL = 20, "kubevip_announce_bgp._worker.leftovers:delete_recorded"
+_CLEANUP_ORDER = 20
+_CLEANUP_FUNCTION = "kubevip_announce_bgp._worker.leftovers:delete_recorded"
 
-#: A start waits so long for the worker, so that the node takes no address that it cannot announce.
+#: How long startup waits for the worker, so that the node takes no address that it cannot announce.
 _START_SECONDS = 10.0
 
 
 def find_owner(config: RouteConfig, instance: str) -> Owner:
-    """Return the marks of an instance's routes. The metric is the same on all nodes, and below FRR's limit of 2**24."""
+    """Return what identifies an instance's routes. The metric is equal on all nodes, and below FRR's limit of 2**24."""
     return Owner(config.table, config.protocol, config.metric or 1 + zlib.crc32(instance.encode()) % 0xFFFF)
 
 
@@ -48,14 +49,17 @@ class KernelAnnouncer(RouteAnnouncer):
 
     def __init__(self, config: RouteConfig, host: Host) -> None:
         super().__init__(WorkerProcess("the worker of announcer route", "kubevip_announce_bgp._worker.kernel", host))
-        self.has_started, self.watchdog_seconds = Event(), config.watchdog
-        self._type, self._owner = config.route_type, find_owner(config, host.instance)
+        self.has_started = Event()
+        self.watchdog_seconds = config.watchdog
+        self._type = config.route_type
+        self._owner = find_owner(config, host.instance)
         self._refused: Mapping[str, str] | None = None
-        self._instance, self._records = host.instance, _find_records(host.state_dir)
+        self._instance = host.instance
+        self._records = _find_records(host.state_dir)
         self._owners = {self._owner}  # also those before an edit
 
     def reconfigure(self, config: RouteConfig) -> bool:
-        """Go on with changed settings; the worker writes each route anew before it deletes the old one."""
+        """Apply a changed configuration. The worker writes each new route before it deletes the old one."""
         owner = find_owner(config, self._instance)
         try:
             (self._records / owner.file_name).touch()
@@ -63,7 +67,8 @@ class KernelAnnouncer(RouteAnnouncer):
             return False  # the next start reports why
         self.watchdog_seconds = config.watchdog
         if (config.route_type, owner) != (self._type, self._owner):
-            self._type, self._owner = config.route_type, owner
+            self._type = config.route_type
+            self._owner = owner
             self._owners.add(owner)
             self._worker.require_newest()
             self.send_settings()
@@ -76,7 +81,7 @@ class KernelAnnouncer(RouteAnnouncer):
         return {"table": self._owner.table, "routes": routes, "problem_details": problems}
 
     def find_routes(self, vip: VirtualIP) -> Sequence[Route]:
-        """Return the host route to an address, on its device or on `lo`."""
+        """Return the host route to an address, on its interface or on `lo`."""
         device = "lo" if vip.interface == "auto" else vip.interface
         return [Route(f"{vip.address}/{vip.address.max_prefixlen}", device=device)]
 
@@ -86,7 +91,7 @@ class KernelAnnouncer(RouteAnnouncer):
         return Health(level=Level.FAILED, reason=why) if why else Health()
 
     def send_settings(self) -> None:
-        """Send the worker the marks of its routes."""
+        """Send the worker the table, protocol, metric and type of its routes."""
         self._worker.send({"do": "configure", "owner": self._owner, "type": self._type.value})
 
     def apply_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
@@ -108,12 +113,13 @@ class KernelAnnouncer(RouteAnnouncer):
 @asynccontextmanager
 async def open_announcer(config: RouteConfig, host: Host) -> AsyncGenerator[KernelAnnouncer]:
     """Run the announcer while the body runs; it leaves no route behind."""
-    announcer, owner = KernelAnnouncer(config, host), find_owner(config, host.instance)
+    announcer = KernelAnnouncer(config, host)
+    owner = find_owner(config, host.instance)
     records = _find_records(host.state_dir)
     try:
         records.mkdir(mode=0o700, parents=True, exist_ok=True)
         (records / owner.file_name).touch()
-        host.will(_WILL_ORDER, _WILL, bytes(records))
+        host.will(_CLEANUP_ORDER, _CLEANUP_FUNCTION, bytes(records))
         if host.handed_over is None or not await announcer.adopt(host.handed_over):
             await in_background(partial(delete_routes, owner._replace(metric=None) if config.clean else owner))
     except OSError as error:

@@ -1,1 +1,1 @@
-"""The decisions of the workers, without input or output: deadlines, BFD, the dialogue with ExaBGP."""
+"""The logic of the workers, without I/O: route deadlines, BFD, and the commands for ExaBGP."""

@@ -1,7 +1,7 @@
 """Bidirectional Forwarding Detection (RFC 5880): asynchronous mode, without echo and authentication.
 
-BFD says only whether the path to a router works. It never expresses the end of a lease: routers peer again while BFD is
-down, and keep the routes then.
+BFD only reports whether the path to a router works. It is never used to signal the end of a lease, because routers
+re-establish the BGP session while BFD is down, and then keep the routes.
 """
 
 from __future__ import annotations
@@ -16,9 +16,16 @@ if TYPE_CHECKING:
 
 _PACKET = struct.Struct("!BBBBIIIII")  # 4.1
 _VERSION = 1
-_POLL, _FINAL, _AUTHENTICATED, _DEMAND, _MULTIPOINT = 0x20, 0x10, 0x04, 0x02, 0x01
-_NO_DIAGNOSTIC, _TIME_EXPIRED, _NEIGHBOUR_DOWN, _ADMINISTRATIVELY_DOWN = 0, 1, 3, 7
-_SLOW_MICROSECONDS = 1_000_000  # 6.8.3: the least interval of a session that is not up
+_POLL = 0x20
+_FINAL = 0x10
+_AUTHENTICATED = 0x04
+_DEMAND = 0x02
+_MULTIPOINT = 0x01
+_NO_DIAGNOSTIC = 0
+_TIME_EXPIRED = 1
+_NEIGHBOUR_DOWN = 3
+_ADMINISTRATIVELY_DOWN = 7
+_SLOW_MICROSECONDS = 1_000_000  # 6.8.3: the minimum interval of a session that is not up
 
 
 class State(enum.IntEnum):
@@ -45,15 +52,22 @@ class BfdSession:
     """One session with one router. `failures` counts how often a path that was up has failed."""
 
     def __init__(self, settings: BfdSettings, rng: Random) -> None:
-        self.state, self.failures = State.DOWN, 0
-        self._settings, self._rng = settings, rng
-        self._confirmed = settings  # the intervals that the router may still count on, while a poll goes on
+        self.state = State.DOWN
+        self.failures = 0
+        self._settings = settings
+        self._rng = rng
+        self._confirmed = settings  # the intervals that the router may still rely on during a poll
         self._ends_at = math.inf
-        self._discriminator, self._remote_discriminator = rng.randrange(1, 1 << 32), 0
-        self._remote_receive_microseconds, self._is_remote_on_demand = 1, False
+        self._discriminator = rng.randrange(1, 1 << 32)
+        self._remote_discriminator = 0
+        self._remote_receive_microseconds = 1
+        self._is_remote_on_demand = False
         self._diagnostic = _NO_DIAGNOSTIC
-        self._is_polling = self._owes_final = False
-        self._sent_at, self._jitter, self._detect_at = -math.inf, 1.0, math.inf
+        self._is_polling = False
+        self._owes_final = False
+        self._sent_at = -math.inf
+        self._jitter = 1.0
+        self._detect_at = math.inf
 
     @property
     def next_at(self) -> float:
@@ -61,13 +75,14 @@ class BfdSession:
         return min(self._detect_at, self._send_at, self._ends_at)
 
     def change(self, settings: BfdSettings) -> None:
-        """Go on with other settings. The router confirms new intervals in a poll before they count (6.8.3)."""
+        """Change the settings. New intervals apply only after the router has confirmed them in a poll (6.8.3)."""
         if settings != self._settings and self.state is State.UP:
-            self._confirmed, self._is_polling = self._timing, True
+            self._confirmed = self._timing
+            self._is_polling = True
         self._settings = settings
 
     def has_ended(self, now: float) -> bool:
-        """Return whether the router has had its time to learn of `shut_down`."""
+        """Return whether the router has had enough time to learn of `shut_down`."""
         return now >= self._ends_at
 
     def receive(self, packet: bytes, ttl: int, now: float) -> None:
@@ -82,7 +97,8 @@ class BfdSession:
             return
         if yours != self._discriminator and (yours or remote > State.DOWN):
             return
-        self._remote_discriminator, self._remote_receive_microseconds = mine, receives
+        self._remote_discriminator = mine
+        self._remote_receive_microseconds = receives
         self._is_remote_on_demand = bool(flags & _DEMAND) and remote is State.UP
         self._detect_at = now + multiplier * max(self._timing.receive_microseconds, sends) / 1e6  # 6.8.4
         self._is_polling &= not flags & _FINAL
@@ -100,9 +116,11 @@ class BfdSession:
                 pass
 
     def step(self, now: float) -> list[bytes]:
-        """Notice the router's silence, and return the packets to send now."""
+        """Detect a timeout, and return the packets to send now."""
         if now >= self._detect_at:
-            self._detect_at, self._remote_discriminator, self._remote_receive_microseconds = math.inf, 0, 1
+            self._detect_at = math.inf
+            self._remote_discriminator = 0
+            self._remote_receive_microseconds = 1
             if self.state in (State.INIT, State.UP):
                 self._fail(_TIME_EXPIRED)
         packets = [self._packet(_FINAL)] if self._owes_final else []
@@ -114,10 +132,11 @@ class BfdSession:
         return packets
 
     def shut_down(self, now: float) -> None:
-        """End the session on purpose. `step` repeats that for a detection time, as a packet may be lost (6.8.16)."""
+        """Shut the session down. `step` repeats AdminDown for one detection time, as packets may be lost (6.8.16)."""
         is_known = self.state is not State.DOWN
         self._enter(State.ADMIN_DOWN, _ADMINISTRATIVELY_DOWN)
-        self._detect_at, self._ends_at = math.inf, now + is_known * self._settings.multiplier * self._interval_seconds
+        self._ends_at = now + is_known * self._settings.multiplier * self._interval_seconds
+        self._detect_at = math.inf
 
     @property
     def _send_microseconds(self) -> int:
@@ -136,14 +155,15 @@ class BfdSession:
 
     @property
     def _interval_seconds(self) -> float:
-        is_fast = self.state in (State.UP, State.ADMIN_DOWN)  # the router times a goodbye by the intervals before it
+        is_fast = self.state in (State.UP, State.ADMIN_DOWN)  # the router times AdminDown by the previous intervals
         own = self._timing.send_microseconds if is_fast else self._send_microseconds
         return max(own, self._remote_receive_microseconds) / 1e6
 
     @property
     def _timing(self) -> BfdSettings:
-        """The intervals that count now: during a poll, the safer of the old and the new (6.8.3)."""
-        new, old = self._settings, self._confirmed if self._is_polling else self._settings
+        """The intervals that apply now. During a poll, these are the safer of the old and the new (6.8.3)."""
+        new = self._settings
+        old = self._confirmed if self._is_polling else self._settings
         return new._replace(
             send_microseconds=min(new.send_microseconds, old.send_microseconds),
             receive_microseconds=max(new.receive_microseconds, old.receive_microseconds),
@@ -155,8 +175,11 @@ class BfdSession:
 
     def _enter(self, state: State, diagnostic: int) -> None:
         """Change the state, and send a packet at once. Going up changes the interval, which takes a poll (6.8.3)."""
-        self.state, self._diagnostic = state, diagnostic
-        self._is_polling, self._sent_at, self._confirmed = state is State.UP, -math.inf, self._settings
+        self.state = state
+        self._diagnostic = diagnostic
+        self._is_polling = state is State.UP
+        self._sent_at = -math.inf
+        self._confirmed = self._settings
 
     def _packet(self, flags: int) -> bytes:
         return _PACKET.pack(

@@ -1,8 +1,8 @@
-"""The dialogue with ExaBGP: one command at a time, the next one after its answer.
+"""Decides which commands to send to ExaBGP. Each command is sent only after the previous one was answered.
 
-Routes come first. Sessions are added and removed by a reload of the configuration, which leaves the others alone; a
-session that needs another connection is removed and added. ExaBGP skips a reload in silence while it has routes to
-send, so each is verified.
+Route commands have priority. Sessions are added and removed by reloading the configuration, which does not affect the
+other sessions. A session that needs a new connection is removed and added again. ExaBGP silently skips a reload while
+it has routes to send, so each reload is verified.
 """
 
 from __future__ import annotations
@@ -19,18 +19,23 @@ if TYPE_CHECKING:
     from kubevip_announce_bgp._protocol.session import Session
     from kubevip_announce_bgp._protocol.table import RouteTable
 
-#: An idle ExaBGP is asked this often whether it lives; a reload that had no effect is repeated after as long.
+#: How often to check that an idle ExaBGP is alive, and to retry a reload that had no effect.
 ASK_SECONDS = 0.25
 
 #: No session carries multicast routes, so this command changes nothing. It fails only where the session is unknown.
 _PROBE = "withdraw attributes next-hop 0.0.0.0 nlri 224.0.0.0/4"
 
-#: The reasons in a Cease (RFC 4486 3, RFC 9384). Without one a router takes the end for a restart (RFC 4724 4.2).
-_RESTART, _SHUTDOWN, _DECONFIGURED, _CONFIGURATION_CHANGE, _BFD_DOWN = 0, 2, 3, 6, 10
+#: The subcodes of a Cease notification (RFC 4486 3, RFC 9384). Without a Cease, a router treats the end of a connection
+#: as a restart (RFC 4724 4.2).
+_RESTART = 0
+_SHUTDOWN = 2
+_DECONFIGURED = 3
+_CONFIGURATION_CHANGE = 6
+_BFD_DOWN = 10
 
 
 class Dialogue:
-    """Brings ExaBGP to the wanted sessions and routes.
+    """Generates the commands that make ExaBGP's sessions and routes match the wanted ones.
 
     :param configure: writes the configuration file with these sessions.
     """
@@ -41,11 +46,13 @@ class Dialogue:
         """When the command was sent that ExaBGP has not answered yet."""
         self.is_starting = False
         """Whether the node may not know all its routes yet."""
-        self._table, self._configure = table, configure
+        self._table = table
+        self._configure = configure
         self._loaded: list[Peering] = []  # in the order in which they get their next command
         self._leaving: dict[Peering, int] = {}  # with the reason
         self._reload: Generator[str, bool, bool] | None = None
-        self._reload_at = self._ask_at = -math.inf
+        self._reload_at = -math.inf
+        self._ask_at = -math.inf
         self._was_accepted = True
         self._is_unsent = False  # ExaBGP sends routes after its answer, and before it reads the next command
 
@@ -65,14 +72,15 @@ class Dialogue:
         return self._ask_at if self.asked_at is None else math.inf
 
     def set_sessions(self, sessions: Iterable[Session], former_names: Mapping[str, str] | None = None) -> None:
-        """Set the wanted sessions; one whose connection is the same goes on.
+        """Set the wanted sessions. A session whose connection settings are unchanged stays up.
 
         :param former_names: the names of renamed sessions before the edit, by their new names.
         """
         before = {it.session.selector: it for it in self.peerings.values()}
         self.peerings = {}
         for session in sessions:
-            peering, former_name = before.pop(session.selector, None), (former_names or {}).get(session.name, "")
+            peering = before.pop(session.selector, None)
+            former_name = (former_names or {}).get(session.name, "")
             if peering is None or peering.session.connection != session.connection:
                 if peering in self._loaded:
                     is_graceful = peering.session.restart_seconds and session.restart_seconds
@@ -80,16 +88,18 @@ class Dialogue:
                 peering = Peering(session)
             elif peering.is_up and (peering.session, peering.former_name) != (session, former_name):
                 peering.changed.update(dict.fromkeys(self._table.prefixes))
-            peering.session, peering.former_name, self.peerings[session.name] = session, former_name, peering
+            peering.session = session
+            peering.former_name = former_name
+            self.peerings[session.name] = peering
         self._leaving.update((it, _DECONFIGURED) for it in before.values() if it in self._loaded)
 
     def reconnect(self, name: str) -> None:
-        """End a session's connection, or its attempt at one, and connect anew at once."""
+        """End a session's connection, or its attempt at one, and connect again at once."""
         if self.peerings[name] in self._loaded:
             self._leaving[self.peerings[name]] = _BFD_DOWN
 
     def retain(self, prefixes: Collection[str]) -> None:
-        """Leave the routes to these prefixes as they are, with the routers that keep them during a restart."""
+        """Do not withdraw these prefixes from the routers that keep routes during a graceful restart."""
         for peering in self._loaded:
             if peering.is_up and peering.session.restart_seconds:
                 peering.retained = prefixes
@@ -100,7 +110,7 @@ class Dialogue:
         self._leaving = {it: _RESTART if it.retained else _SHUTDOWN for it in self._loaded}
 
     def note_changes(self, prefixes: Collection[str]) -> None:
-        """Mark these prefixes, so that each peering compares its routes with the table."""
+        """Mark these prefixes, so that each session compares its routes with the table."""
         for peering in self._loaded:
             if peering.is_up:
                 peering.changed.update(dict.fromkeys(prefixes))
@@ -108,25 +118,28 @@ class Dialogue:
     def apply_line(self, line: str) -> None:
         """Apply one line of ExaBGP: an answer or an event."""
         if line in ("done", "error"):
-            self.asked_at, self._was_accepted = None, line == "done"
+            self.asked_at = None
+            self._was_accepted = line == "done"
         elif line.startswith("{"):
-            said = json.loads(line.replace('"peer": None', '"peer": null'))  # ExaBGP's word for any AS is no JSON
-            event = said.get("neighbor", {})
+            report = json.loads(line.replace('"peer": None', '"peer": null'))  # ExaBGP prints None for "any AS"
+            event = report.get("neighbor", {})
             ends = event.get("address", {})
             for peering in self._loaded:
                 if (peering.session.source, peering.session.address) == (ends.get("local"), ends.get("peer")):
-                    peering.apply_event(said["type"], event, self._table)
+                    peering.apply_event(report["type"], event, self._table)
 
     def next_command(self, now: float) -> str:
         """Return the command to send now; "" for none."""
         if self.asked_at is not None:
             return ""
-        was_unsent, self._is_unsent = self._is_unsent, False
-        command = self._go_on_reloading(now) or self._send_routes() or self._begin_reloading(now)
+        was_unsent = self._is_unsent
+        self._is_unsent = False
+        command = self._continue_reloading(now) or self._send_routes() or self._begin_reloading(now)
         if not command and (was_unsent or now >= self._ask_at):
             command = "# alive"
         if command:
-            self.asked_at, self._ask_at = now, now + ASK_SECONDS
+            self.asked_at = now
+            self._ask_at = now + ASK_SECONDS
         return command
 
     def _send_routes(self) -> str:
@@ -147,15 +160,16 @@ class Dialogue:
             self._reload = self._add(missing[0])  # one at a time, so that a session which ExaBGP refuses fails alone
         return "" if self._reload is None else next(self._reload)
 
-    def _go_on_reloading(self, now: float) -> str:
+    def _continue_reloading(self, now: float) -> str:
         try:
             return "" if self._reload is None else self._reload.send(self._was_accepted)
         except StopIteration as end:
-            self._reload, self._reload_at = None, now if end.value else now + ASK_SECONDS
+            self._reload = None
+            self._reload_at = now if end.value else now + ASK_SECONDS
             return ""
 
     def _remove(self, leaving: Mapping[Peering, int]) -> Generator[str, bool, bool]:
-        """Yield the commands that remove sessions, each receiving whether it was accepted; return whether they went."""
+        """Yield the commands that remove sessions, and receive whether each was accepted. Return True on success."""
         for peering, reason in leaving.items():
             if peering.is_up and reason != _RESTART:
                 yield f"{peering.session.selector} teardown {reason}"  # takes effect with the reload: see `adapters.py`
@@ -180,6 +194,7 @@ class Dialogue:
         self._loaded.remove(peering)
         self._leaving.pop(peering, None)
         peering.problem = "ExaBGP has not taken its settings yet"
-        if self.peerings.get(name := peering.session.name) is peering:
+        name = peering.session.name
+        if self.peerings.get(name) is peering:
             self.peerings[name] = self.peerings.pop(name)  # the others are tried first
         return False

@@ -1,4 +1,4 @@
-"""The state of one peering: the events that ExaBGP reports of it, and the routes that the router still lacks."""
+"""The state of one BGP session: the events that ExaBGP reports for it, and the routes that are still to be sent."""
 
 from __future__ import annotations
 
@@ -20,14 +20,18 @@ WORST_MED = (1 << 31) - 1
 #: RFC 8326: routers that know this community use the route last, from whatever AS it comes.
 GRACEFUL_SHUTDOWN = "65535:0"
 
-#: A MED does not pass the first router (RFC 4271 5.1.4), but the length of the AS path does. A demoted route's path is
-#: so much longer, which is more than `prepend` allows: if its node serves some clients, and if it serves none.
-_LONGER_FOR_SOME, _LONGER_FOR_NONE = 11, 12
+#: A MED does not travel beyond the first router (RFC 4271 5.1.4), but the AS path does. So a demoted route's AS is
+#: prepended this often, which is more than `prepend` allows. The first value applies if the node still serves some
+#: clients, the second if it serves none.
+_LONGER_FOR_SOME = 11
+_LONGER_FOR_NONE = 12
 
-#: ExaBGP takes 50 prefixes in one turn of its loop. It sends 25 messages in a turn, and groups only plain IPv4.
-_GROUPED_PREFIXES, _SINGLE_PREFIXES = 45, 20
+#: The maximum number of prefixes in one command. In one iteration of its loop, ExaBGP accepts 50 prefixes and sends 25
+#: messages. It puts several prefixes into one message only for plain IPv4.
+_GROUPED_PREFIXES = 45
+_SINGLE_PREFIXES = 20
 
-#: So many changed prefixes are searched for those that fit into one command.
+#: How many changed prefixes are searched for those that can share one command.
 _SEARCHED_PREFIXES = 100
 
 _NOTIFICATION = re.compile(r"notification (sent|received) \((\d+),(\d+)\)")
@@ -46,9 +50,9 @@ _NOTIFICATIONS = {
     ("sent", 4, 0): "the router was silent for the hold time",
     ("received", 4, 0): "the router heard nothing of this node for the hold time",
     ("received", 6, 1): "the router's limit of prefixes is exceeded",
-    ("received", 6, 2): "the peering was shut down on the router",
-    ("received", 6, 3): "the peering was removed from the router",
-    ("received", 6, 4): "the peering was reset on the router",
+    ("received", 6, 2): "the session was shut down on the router",
+    ("received", 6, 3): "the session was removed from the router",
+    ("received", 6, 4): "the session was reset on the router",
     ("received", 6, 5): "the router rejects this node; is {source} its neighbor?",
 }
 _OPEN_ERROR = 2
@@ -82,7 +86,7 @@ class Peering:
         self._asked_again: set[str] = set()  # the prefixes that the router wants once more, also if they are unchanged
         self._without_end_of_rib: list[str] = []  # families
         self._fsm = "IDLE"
-        self._is_refused = False  # for a stated reason, which says more than the closed connections that follow
+        self._is_refused = False  # the router stated a reason, which says more than the later closed connections
         self._negotiated: tuple[str, ...] = ()
         self._agreed_families: list[str] = []  # also those that get no routes
         self._sent: dict[str, str] = {}  # the attributes of each prefix
@@ -95,7 +99,7 @@ class Peering:
 
     @property
     def routes_sent(self) -> int:
-        """The number of prefixes that the router has of this node."""
+        """The number of prefixes that this node has advertised to the router."""
         return len(self._sent)
 
     def apply_event(self, kind: str, event: Mapping[str, Any], table: RouteTable) -> None:  # Any: ExaBGP's JSON
@@ -125,15 +129,22 @@ class Peering:
 
     def go_down(self) -> None:
         """Forget the connection and its routes."""
-        self.is_up, self.families, self._fsm = False, (), "IDLE"
-        self._sent, self.changed, self._asked_again, self._without_end_of_rib = {}, {}, set(), []
+        self.is_up = False
+        self.families = ()
+        self._fsm = "IDLE"
+        self._sent = {}
+        self.changed = {}
+        self._asked_again = set()
+        self._without_end_of_rib = []
 
     def next_command(self, table: RouteTable) -> str:
-        """Return a command that brings the router closer to the table, and count it as sent; "" if none is needed."""
+        """Return the next command that updates the router's routes, and record it as sent; "" if none is needed."""
         while self.changed:
-            head, prefixes = "", list[str]()
+            head = ""
+            prefixes = list[str]()
             for prefix in tuple(islice(self.changed, _SEARCHED_PREFIXES)):
-                wanted, sent = self._attributes(prefix, table), self._sent.get(prefix, "")
+                wanted = self._attributes(prefix, table)
+                sent = self._sent.get(prefix, "")
                 if (wanted != sent or (sent and prefix in self._asked_again)) and prefix not in self.retained:
                     # ExaBGP queues changes by their attributes: only equal ones keep their order.
                     words = f"announce attributes {wanted}" if wanted else f"withdraw attributes {sent}"
@@ -143,7 +154,7 @@ class Peering:
                     prefixes.append(prefix)
                     self._note_sent(prefix, wanted)
                 del self.changed[prefix]
-                if prefixes and len(prefixes) == self._most_prefixes(prefixes[0]):
+                if prefixes and len(prefixes) == self._max_prefixes(prefixes[0]):
                     break
             if prefixes:
                 self._last_sent = prefixes
@@ -168,12 +179,13 @@ class Peering:
         else:
             del self._sent[prefix]
 
-    def _most_prefixes(self, prefix: str) -> int:
+    def _max_prefixes(self, prefix: str) -> int:
         return _GROUPED_PREFIXES if family_of(prefix) == "ipv4" else _SINGLE_PREFIXES
 
     def _attributes(self, prefix: str, table: RouteTable) -> str:
         """Return the attributes that the router should have for a prefix; "" for no route. Several routes merge."""
-        family, names = family_of(prefix), {self.session.name, self.former_name}
+        family = family_of(prefix)
+        names = {self.session.name, self.former_name}
         wanted = [(it, rank) for it, rank in table.wanted(prefix) if not it.peers or names.intersection(it.peers)]
         if not wanted or family not in self.families:
             return ""
@@ -196,7 +208,10 @@ class Peering:
         return " ".join(words)
 
     def _go_up(self, table: RouteTable) -> None:
-        self.is_up, self.families, self.problem, self._is_refused = True, self._negotiated, "", False
+        self.is_up = True
+        self.families = self._negotiated
+        self.problem = ""
+        self._is_refused = False
         # The last command may have reached ExaBGP after the connection ended, and goes out now: correct its prefixes.
         self._sent = {it: f"next-hop {self.session.next_hops[family_of(it)]} origin egp" for it in self._last_sent}
         self.changed = dict.fromkeys((*self._sent, *table.prefixes))
@@ -205,9 +220,12 @@ class Peering:
     def _explain(self, reason: str) -> None:
         """Put ExaBGP's reason for the end of a connection into words with a remedy."""
         if found := _NOTIFICATION.match(reason):
-            way, code, subcode = found[1], int(found[2]), int(found[3])
+            way = found[1]
+            code = int(found[2])
+            subcode = int(found[3])
             words = _NOTIFICATIONS.get((way, code, subcode), f"{found[0]}, see RFC 4271 4.5")
-            self.problem, self._is_refused = words.format_map(self.session._asdict()), code == _OPEN_ERROR
+            self.problem = words.format_map(self.session._asdict())
+            self._is_refused = code == _OPEN_ERROR
         elif self._is_refused or reason.startswith("stop"):
             pass
         elif self._fsm == "CONNECT":

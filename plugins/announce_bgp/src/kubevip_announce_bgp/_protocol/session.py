@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Session(NamedTuple):
-    """The settings of a session. `asn` None takes any; `password` is in base64; `next_hops` is by "ipv4" and "ipv6"."""
+    """The settings of a session. `asn` None accepts any AS. `password` is base64. `next_hops` is keyed by family."""
 
     name: str
     address: str

@@ -1,7 +1,8 @@
-"""The routes of a node, each with the deadline of its lease: a route is wanted only until then.
+"""The routes of a node, each with the deadline of its lease. A route is announced only until that deadline.
 
-An address belongs to a tenure, and a tenure to a lease. So one order renews, demotes or ends any number of routes.
-Orders of the control process are JSON objects; times are seconds of CLOCK_MONOTONIC, which all processes share.
+An address belongs to a tenure, and a tenure belongs to a lease. So one message renews, demotes or ends any number of
+routes. The messages of the control process ("orders") are JSON objects. Times are seconds of CLOCK_MONOTONIC, which all
+processes share.
 
     {"do": "hold", "tenure": 1, "lease": 2, "until": 9.5, "rank": 7, "is_draining": false, "is_demoted": false}
     {"do": "put", "tenure": 1, "routes": {"192.0.2.1": [ROUTE, ...]}}    each a `Route`, as an array
@@ -56,7 +57,7 @@ class _Lease:
 
 
 class RouteTable:
-    """Follows the orders and the time, and collects the prefixes whose routes may have changed."""
+    """Applies the control process's messages and expires leases. Collects the prefixes that may have changed."""
 
     def __init__(self) -> None:
         self.next_expiry = math.inf
@@ -80,14 +81,15 @@ class RouteTable:
         return {route.prefix for tenure in found for routes in tenure.routes.values() for route in routes}
 
     def apply_order(self, order: Mapping[str, Any], now: float) -> None:  # Any: JSON from the control process
-        """Carry out one order; an order of another kind changes nothing."""
+        """Apply one message. Messages of other kinds are ignored."""
         match order["do"]:
             case "renew" if order["lease"] in self._leases:
                 self._renew(self._leases[order["lease"]], order["until"], now)
             case "hold":
                 tenure = self._tenures.setdefault(order["tenure"], _Tenure())
                 self._leave_lease(tenure)
-                tenure.lease, tenure.is_draining = order["lease"], order["is_draining"]
+                tenure.lease = order["lease"]
+                tenure.is_draining = order["is_draining"]
                 tenure.rank = Rank(order["rank"], order.get("is_demoted", order["rank"] == 0))
                 lease = self._leases.setdefault(tenure.lease, _Lease())
                 lease.tenures.add(tenure)
@@ -115,7 +117,8 @@ class RouteTable:
             self.next_expiry = math.inf
             for lease in self._leases.values():
                 self._renew(lease, lease.until, now)
-        changed, self._changed = self._changed, {}
+        changed = self._changed
+        self._changed = {}
         return changed
 
     def wanted(self, prefix: str) -> Iterator[tuple[Route, Rank]]:
@@ -126,8 +129,10 @@ class RouteTable:
                 yield from ((it, tenure.rank) for it in tenure.routes[address] if it.prefix == prefix)
 
     def _renew(self, lease: _Lease, until: float, now: float) -> None:
-        """Move the end of a lease. A renewal that was made in time may arrive late: its routes come back then."""
-        was_valid, lease.is_valid, lease.until = lease.is_valid, until > now, until
+        """Set the end of a lease. If a timely renewal arrives after the expiry, the routes are announced again."""
+        was_valid = lease.is_valid
+        lease.is_valid = until > now
+        lease.until = until
         if lease.is_valid:
             self.next_expiry = min(self.next_expiry, until)
         if lease.is_valid != was_valid:
@@ -142,7 +147,8 @@ class RouteTable:
 
     def _put(self, address: str, tenure: _Tenure, routes: list[Route]) -> None:
         self._drop(address)
-        self._holders[address], tenure.routes[address] = tenure, routes
+        self._holders[address] = tenure
+        tenure.routes[address] = routes
         for route in routes:
             self._addresses.setdefault(route.prefix, set()).add(address)
             self._changed[route.prefix] = None

@@ -13,14 +13,16 @@ import time
 from contextlib import suppress
 from typing import Any
 
-_CEASE, _ENHANCED_ROUTE_REFRESH = 6, 70  # RFC 4271 4.5, RFC 7313
+# RFC 4271 4.5, RFC 7313
+_CEASE = 6
+_ENHANCED_ROUTE_REFRESH = 70
 
 
 class Poller:
-    """ExaBGP's poll object, which mends two delays of a takeover.
+    """A replacement for ExaBGP's poll object, which removes two delays from a failover.
 
-    ExaBGP leaves Nagle's algorithm on, so an update can wait 40 ms for the router's acknowledgement. And it leaves
-    closed sockets registered, takes them for a busy loop, and sleeps through every turn.
+    ExaBGP leaves Nagle's algorithm on, so an update can wait 40 ms for the router's acknowledgement. ExaBGP also leaves
+    closed sockets registered, mistakes their events for a busy loop, and then sleeps in every iteration.
     """
 
     def __init__(self) -> None:
@@ -40,14 +42,14 @@ class Poller:
         for descriptor, event in events:
             if event & select.POLLNVAL:
                 self._poll.unregister(descriptor)
-        return [it for it in events if not it[1] & select.POLLNVAL]
+        return [(descriptor, event) for descriptor, event in events if not event & select.POLLNVAL]
 
 
 def adapt_exabgp() -> None:
     """Import and change ExaBGP, in the process that runs nothing else."""
     # ExaBGP looks its own name up when it is imported, and never uses it. That takes seconds while DNS is away.
     socket.getfqdn = lambda name="": "localhost"
-    # Its timers read the wall clock, so a step of that clock would end every peering.
+    # Its timers read the wall clock, so a step of that clock would end every session.
     time.time = time.monotonic  # noqa: TID251
 
     from exabgp.bgp.message import Notify
@@ -81,7 +83,8 @@ def _leave_refresh_to_worker(parser: Any, capabilities: Any) -> None:  # Any, he
     def keep_settings(parser: Any, neighbor: Any) -> None:
         pass
 
-    capabilities._refresh, parser._post_capa_rr = offer, keep_settings
+    capabilities._refresh = offer
+    parser._post_capa_rr = keep_settings
 
 
 def _send_cease_on_removal(peer_class: Any, notify: Any, network_error: Any) -> None:
@@ -100,14 +103,16 @@ def _send_cease_on_removal(peer_class: Any, notify: Any, network_error: Any) -> 
                 next(peer.proto.new_notification(peer.cease))  # one try: a router that does not read gets none
         remove_silently(peer)
 
-    peer_class.cease, peer_class.teardown, peer_class.remove = None, teardown, remove
+    peer_class.cease = None
+    peer_class.teardown = teardown
+    peer_class.remove = remove
 
 
 def _keep_reloads_working(configuration_class: Any, neighbor_class: Any, reactor_class: Any) -> None:
     """Keep one session from blocking the changes of all others.
 
-    After a file that it refused, ExaBGP's parser would refuse every later one. It would refuse two passive sessions
-    with one router. And it would skip reloads while it has a route for a router that is away.
+    Without these patches, ExaBGP's parser refuses every file after it has refused one. It refuses two passive sessions
+    with the same router. And it skips reloads while it has a pending route for a router that is down.
     """
     reload = configuration_class.reload
 
@@ -118,7 +123,8 @@ def _keep_reloads_working(configuration_class: Any, neighbor_class: Any, reactor
     def is_sending(reactor: Any) -> bool:
         return any(reactor.neighbor(it).rib.outgoing.pending() for it in reactor.established_peers())
 
-    configuration_class.reload, reactor_class._pending_adjribout = reload_afresh, is_sending
+    configuration_class.reload = reload_afresh
+    reactor_class._pending_adjribout = is_sending
     neighbor_class.index = neighbor_class.name
 
 

@@ -19,15 +19,16 @@ if TYPE_CHECKING:
     from kubevip_announce_bgp._protocol.bfd import BfdSettings
     from kubevip_announce_bgp._protocol.session import Session
 
-SINGLE_HOP_PORT, MULTIHOP_PORT = 3784, 4784
+SINGLE_HOP_PORT = 3784
+MULTIHOP_PORT = 4784
 _SOURCE_PORTS = range(49152, 65536)  # RFC 5881 4
 _IP_RECVTTL = 12  # linux/in.h
 _NETWORK_CONTROL = 0xC0  # DSCP CS6, as routing protocols have it
 
-#: A flood of packets leaves the worker time for its deadlines after so many.
-_PACKETS_PER_TURN = 64
+#: The maximum number of packets to read in a row, so that a flood cannot make the worker miss its deadlines.
+_PACKETS_PER_READ = 64
 
-#: A port that is taken is tried again after this long, and so is the device of a session that is down.
+#: How often to retry a port that is in use, and to look up the interface of a session that is down.
 _RETRY_SECONDS = 2.0
 
 
@@ -41,7 +42,8 @@ class BfdPath:
     receiver: socket.socket
 
     def __init__(self, session: Session, settings: BfdSettings, others: list[BfdPath], rng: Random) -> None:
-        self.session, self.bfd = session, BfdSession(settings, rng)
+        self.session = session
+        self.bfd = BfdSession(settings, rng)
         self.port = MULTIHOP_PORT if settings.is_multihop else SINGLE_HOP_PORT
         self.device = find_device(session, is_multihop=settings.is_multihop)  # RFC 5881 3
         self._end = session.source, self.device, self.port
@@ -62,11 +64,12 @@ class BfdPath:
 
     def take_change(self) -> tuple[bool, bool]:
         """Return whether the path has failed since the last call, and whether it has come back from a failure."""
-        (state, failures), self._seen = self._seen, (self.bfd.state, self.bfd.failures)
+        state, failures = self._seen
+        self._seen = (self.bfd.state, self.bfd.failures)
         return self.bfd.failures > failures, self.bfd.state is State.UP and state is not State.UP and failures > 0
 
     def fits(self, session: Session) -> bool:
-        """Return whether these sockets can serve a session. A device that was made anew needs new ones."""
+        """Return whether these sockets can serve a session. An interface that was recreated needs new sockets."""
         if session.bfd is None or self.session.bfd is None or self.bfd.state is State.ADMIN_DOWN:
             return False
         ends = [(it.selector, it.interface) for it in (session, self.session)]
@@ -88,10 +91,12 @@ class BfdPath:
 
     def _open(self) -> socket.socket:
         if ":" in self.session.source:
-            family, level = socket.AF_INET6, socket.IPPROTO_IPV6
+            family = socket.AF_INET6
+            level = socket.IPPROTO_IPV6
             options = {socket.IPV6_UNICAST_HOPS: 255, socket.IPV6_RECVHOPLIMIT: 1, socket.IPV6_TCLASS: _NETWORK_CONTROL}
         else:
-            family, level = socket.AF_INET, socket.IPPROTO_IP
+            family = socket.AF_INET
+            level = socket.IPPROTO_IP
             options = {socket.IP_TTL: 255, _IP_RECVTTL: 1, socket.IP_TOS: _NETWORK_CONTROL}
         opened = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         for option, value in options.items():
@@ -117,9 +122,10 @@ class BfdPaths:
     def __init__(self, rng: Random) -> None:
         self.by_name: dict[str, BfdPath] = {}
         self.refused: dict[str, str] = {}
-        self._open: list[BfdPath] = []  # also those that say goodbye
+        self._open: list[BfdPath] = []  # includes the paths that are still sending AdminDown
         self._sessions: Sequence[Session] = ()
-        self._rng, self._review_at = rng, math.inf
+        self._rng = rng
+        self._review_at = math.inf
 
     @property
     def receivers(self) -> set[socket.socket]:
@@ -134,7 +140,8 @@ class BfdPaths:
     def set_sessions(self, sessions: Sequence[Session], now: float) -> None:
         """Open, change and end paths."""
         before: Mapping[str, BfdPath] = {it.session.selector: it for it in self.by_name.values()}
-        self._sessions, self._review_at = sessions, now + _RETRY_SECONDS
+        self._sessions = sessions
+        self._review_at = now + _RETRY_SECONDS
         self.by_name = {it.name: path for it in sessions if (path := before.get(it.selector)) and path.fits(it)}
         self.refused = {}
         for path in set(before.values()).difference(self.by_name.values()):
@@ -159,9 +166,9 @@ class BfdPaths:
         return is_due
 
     def receive(self, receiver: socket.socket, now: float) -> None:
-        """Give the waiting packets of a socket to the sessions of their senders; drop those of strangers."""
+        """Pass the waiting packets of a socket to their sessions, and drop packets from unknown senders."""
         sessions = {it.session.address: it.bfd for it in self.by_name.values() if it.receiver is receiver}
-        for _ in range(_PACKETS_PER_TURN):
+        for _ in range(_PACKETS_PER_READ):
             try:
                 packet, ancillary, _, sender = receiver.recvmsg(256, socket.CMSG_SPACE(4))
             except OSError:
@@ -171,7 +178,7 @@ class BfdPaths:
 
     def _add(self, session: Session, settings: BfdSettings, now: float) -> None:
         for leaving in [it for it in self._open if it.session.selector == session.selector]:
-            leaving.step(now)  # a router has one session for each address: further goodbyes would end the new one
+            leaving.step(now)  # a router has one session per address, so more AdminDown packets would end the new one
             self._close(leaving)
         try:
             self.by_name[session.name] = BfdPath(session, settings, self._open, self._rng)

@@ -5,9 +5,13 @@ from __future__ import annotations
 import ctypes
 import signal
 
-CAP_DAC_OVERRIDE, CAP_NET_BIND_SERVICE, CAP_NET_RAW = 1, 10, 13  # linux/capability.h
+# linux/capability.h
+CAP_DAC_OVERRIDE = 1
+CAP_NET_BIND_SERVICE = 10
+CAP_NET_RAW = 13
 _CAPABILITY_VERSION_3 = 0x20080522
-_PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
+_PR_SET_PDEATHSIG = 1
+_PR_SET_NO_NEW_PRIVS = 38
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -22,7 +26,8 @@ def keep_only(*capabilities: int) -> None:
 
     :raises OSError: when the kernel refuses.
     """
-    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
+    sets = (ctypes.c_uint32 * 6)()
     _libc.capget(header, sets)
     kept = sum(1 << it for it in capabilities)
     lower = [it & kept for it in sets[:3]]  # effective, permitted, inheritable; the numbers from 32 on follow

@@ -1,4 +1,4 @@
-"""The worker of the announcer "route": keeps a table of the kernel equal to the routes whose lease is valid."""
+"""The worker of the announcer "route": keeps exactly the routes with a valid lease in a kernel routing table."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 #: The kernel's table is compared this often, to put back routes that others have deleted.
 _REPAIR_SECONDS = 2.0
 
-#: Orders are read again after so many routes.
-_ROUTES_PER_TURN = 50
+#: The worker checks for new messages after writing this many routes.
+_ROUTES_PER_CHUNK = 50
 
 #: The scope of each type of route, as `ip route` chooses it: link, host, universe.
 _SCOPES = {"unicast": 253, "local": 254, "blackhole": 0}
@@ -43,8 +43,12 @@ class KernelWriter:
     """Writes the routes, and reports those that the kernel refuses as {prefix: reason}."""
 
     def __init__(self, netlink: Any) -> None:  # Any: pyroute2 has no annotations
-        self._netlink, self._link, self._table = netlink, connect(), RouteTable()
-        self._owner, self._type = Owner(0, 0, 0), ""  # the first order has them
+        self._netlink = netlink
+        self._link = connect()
+        self._table = RouteTable()
+        # set by the first "configure" message
+        self._owner = Owner(0, 0, 0)
+        self._type = ""
         self._written: dict[str, _Written] = {}  # by prefix
         self._changed: dict[str, None] = {}
         self._refused: dict[str, str] = {}
@@ -52,7 +56,7 @@ class KernelWriter:
         self._sync: int | None = None
 
     def run(self) -> None:
-        """Work until the control process is gone, which deletes the routes by its last will.
+        """Run until the control process is gone. The keeper then deletes the routes.
 
         :raises EOFError: when the control process is gone.
         """
@@ -66,9 +70,9 @@ class KernelWriter:
                 self._apply_order(order, now)
             self._changed.update(dict.fromkeys(self._table.take_changes(now)))
             if now >= self._repair_at:
-                self._find_damage()
+                self._find_missing()
                 self._repair_at = now + _REPAIR_SECONDS
-            for prefix in tuple(islice(self._changed, _ROUTES_PER_TURN)):
+            for prefix in tuple(islice(self._changed, _ROUTES_PER_CHUNK)):
                 del self._changed[prefix]
                 self._write(prefix)
             if self._sync is not None and not self._changed:
@@ -82,12 +86,13 @@ class KernelWriter:
             case "sync":
                 self._sync = order["number"]
             case "configure":
-                self._owner, self._type = Owner(*order["owner"]), order["type"]
+                self._owner = Owner(*order["owner"])
+                self._type = order["type"]
                 self._changed.update(dict.fromkeys(self._written))
             case _:
                 self._table.apply_order(order, now)
 
-    def _find_damage(self) -> None:
+    def _find_missing(self) -> None:
         found = {owner: find_routes(owner) for owner in {it.owner for it in self._written.values()}}
         missing = [prefix for prefix, it in self._written.items() if prefix not in found[it.owner]]
         for prefix in missing:
@@ -103,7 +108,10 @@ class KernelWriter:
             return
         if wanted is not None:
             self._written[prefix] = wanted
-        if before is None or (wanted is not None and wanted.owner[::2] == before.owner[::2]):
+        if before is None or (
+            wanted is not None
+            and (wanted.owner.table, wanted.owner.metric) == (before.owner.table, before.owner.metric)
+        ):
             return  # the same table and metric: the kernel has replaced it
         if self._request("del", prefix, before) and wanted is None:
             del self._written[prefix]

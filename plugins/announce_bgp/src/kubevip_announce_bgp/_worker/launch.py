@@ -1,4 +1,4 @@
-"""The program that runs ExaBGP, with few rights and without sessions. ExaBGP starts the worker, which adds them."""
+"""Runs ExaBGP with few capabilities and no sessions. ExaBGP starts the worker (`speaker.py`), which adds them."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ def main() -> int:
     logger, settings, configuration, make_reactor = exabgp
     logger.init(settings())
     logging.disable()  # some lines ignore the setting
-    folder = os.getcwd()
+    directory = os.getcwd()
     reactor = make_reactor(configuration([FILE_NAME]))
-    os.chdir(folder)  # the reactor has left it, and the worker needs it
+    os.chdir(directory)  # the reactor has left it, and the worker needs it
     reactor._poller = adapters.Poller()
     reactor.daemon.drop_privileges = lambda: True  # done above; another user could not enter the directory
     return int(reactor.run())

@@ -1,7 +1,7 @@
-"""Finds and deletes the routes of the announcer "route" by rtnetlink(7). Standard library only: it is a last will.
+"""Finds and deletes the routes of the announcer "route". Standard library only, because the keeper imports it.
 
-The routes of one announcer have its table, protocol and metric. An empty file with these three in its name is the
-record that there may be some.
+An announcer's routes are identified by table, protocol and metric. An empty file with these three numbers in its name
+records that such routes may exist.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, attributes_of, m
 from kubevip_netfilter.netlink_socket import SOL_NETLINK, NetlinkSocket
 
 _ROUTE = struct.Struct("=BBBBBBBBI")  # struct rtmsg
-_DESTINATION, _METRIC, _TABLE = 1, 6, 15
-_STRICT_CHECKING = 12
+_RTA_DST = 1
+_RTA_PRIORITY = 6
+_RTA_TABLE = 15
+_NETLINK_GET_STRICT_CHK = 12
 
 
 class Owner(NamedTuple):
-    """The marks of an announcer's routes. A `metric` of None matches every route of the table and the protocol."""
+    """What identifies an announcer's routes. A `metric` of None matches all routes of the table and protocol."""
 
     table: int
     protocol: int
@@ -42,10 +44,10 @@ def find_routes(owner: Owner) -> dict[str, bytes]:
         for body in _dump(family, owner):
             its_family, length, _, _, _, protocol, *_ = _ROUTE.unpack_from(body)
             attributes = attributes_of(body, _ROUTE.size)
-            table, metric = (struct.unpack("=I", attributes.get(it, bytes(4)))[0] for it in (_TABLE, _METRIC))
-            is_owned = (table, protocol) == owner[:2] and owner.metric in (None, metric)
-            if is_owned and its_family == family and _DESTINATION in attributes:
-                found[f"{socket.inet_ntop(family, attributes[_DESTINATION])}/{length}"] = body
+            table, metric = (struct.unpack("=I", attributes.get(it, bytes(4)))[0] for it in (_RTA_TABLE, _RTA_PRIORITY))
+            is_owned = (table, protocol) == (owner.table, owner.protocol) and owner.metric in (None, metric)
+            if is_owned and its_family == family and _RTA_DST in attributes:
+                found[f"{socket.inet_ntop(family, attributes[_RTA_DST])}/{length}"] = body
     return found
 
 
@@ -64,23 +66,23 @@ def delete_routes(owner: Owner) -> list[str]:
     return list(found)
 
 
-def delete_recorded(folder: bytes) -> list[str]:
-    """Delete the routes of all records in a folder, and the records; return one line for each route."""
+def delete_recorded(directory: bytes) -> list[str]:
+    """Delete the routes of all records in a directory, and the records; return one line for each route."""
     lines: list[str] = []
-    for name in os.listdir(folder):
+    for name in os.listdir(directory):
         owner = Owner(*map(int, name.split(b"-")))
         lines += [f"route {prefix} from table {owner.table}" for prefix in delete_routes(owner)]
-        os.unlink(os.path.join(folder, name))
+        os.unlink(os.path.join(directory, name))
     return lines
 
 
 def _dump(family: int, owner: Owner) -> list[bytes]:
     """Return the routes of a family. From Linux 4.20 on the kernel leaves out other tables, which may be huge."""
     request = _ROUTE.pack(family, 0, 0, 0, 0, owner.protocol, 0, 0, 0)
-    request += attribute(_TABLE, struct.pack("=I", owner.table))
+    request += attribute(_RTA_TABLE, struct.pack("=I", owner.table))
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
         with suppress(OSError):
-            netlink.setsockopt(SOL_NETLINK, _STRICT_CHECKING, 1)
+            netlink.setsockopt(SOL_NETLINK, _NETLINK_GET_STRICT_CHK, 1)
         try:
             return [answer.body for answer in netlink.ask(message(GETROUTE, REQUEST | DUMP, 0, request))]
         except FileNotFoundError:  # there is no such table

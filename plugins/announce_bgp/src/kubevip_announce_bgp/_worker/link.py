@@ -1,6 +1,7 @@
 """The link between the control process and a worker: lines of JSON on a Unix socket, on which neither side blocks.
 
-`_protocol/table.py` has the orders about routes. The others, and the worker's reports:
+A message from the control process is called an order. `_protocol/table.py` lists the orders about routes. These are the
+remaining orders, and the worker's reports:
 
     {"do": "ping"}                       answered by {"status": ...}, which also comes unasked after a change
     {"do": "sync", "number": 7}          answered by {"synced": 7} when all orders before it have had their effect
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 #: The socket's name in the worker's directory, which only its owner may enter.
 SOCKET_NAME = "orders.sock"
 
-#: Counts the changes of these lines. A worker outlives an upgrade only if the new version has the same number.
+#: The version of this protocol. A worker survives an upgrade only if the new release has the same number.
 FORMAT = 1
 
-#: Counts the additions to this format. An older worker goes on after an upgrade, until an edit needs one of them.
+#: Counts compatible additions. An older worker keeps running after an upgrade, until an edit needs an addition.
 REVISION = 2
 
 #: How long a worker may take after the order "stop".
@@ -38,7 +39,9 @@ class Link:
 
     def __init__(self, connected: socket.socket, unread: bytes = b"") -> None:
         connected.setblocking(False)
-        self.socket, self.unsent, self.unread = connected, bytearray(), unread
+        self.socket = connected
+        self.unsent = bytearray()
+        self.unread = unread
 
     def send(self, message: Mapping[str, object]) -> None:
         """Send a message now, or keep it for `flush`."""

@@ -1,7 +1,8 @@
 """The worker of the announcer "bgp": ExaBGP's API process. It keeps the deadlines of the routes, and speaks BFD.
 
-The processes watch one another. The worker kills an ExaBGP that does not answer, because that would keep its routes
-while BFD goes on; it kills it, too, when the control process is gone. The kernel kills the worker with ExaBGP.
+The processes watch each other. The worker kills ExaBGP if ExaBGP stops answering, because the routers would keep its
+routes as long as BFD continues. The worker also kills ExaBGP when the control process is gone. The kernel kills the
+worker when ExaBGP dies.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ if TYPE_CHECKING:
 
 #: ExaBGP's configuration, in the current directory, which only its owner may enter: the file has passwords.
 FILE_NAME = "exabgp.conf"
-_FROM_EXABGP, _TO_EXABGP = 0, 1
+_FROM_EXABGP = 0
+_TO_EXABGP = 1
 
 
 def configure(sessions: Iterable[Session]) -> None:
@@ -45,19 +47,23 @@ class Speaker:
     """Moves data between the control process, ExaBGP and the sockets of BFD."""
 
     def __init__(self) -> None:
-        self._link, self._table, self._paths = connect(), RouteTable(), BfdPaths(SystemRandom())
+        self._link = connect()
+        self._table = RouteTable()
+        self._paths = BfdPaths(SystemRandom())
         self._dialogue = Dialogue(self._table, configure)
         self._links = NeighbourLinks()
         self._sessions: list[Session] = []
         self._former_names: Mapping[str, str] = {}
-        self._stop_at = self._watchdog_seconds = math.inf
-        self._unread, self._awake_since = b"", time.monotonic()
+        self._stop_at = math.inf
+        self._watchdog_seconds = math.inf
+        self._unread = b""
+        self._awake_since = time.monotonic()
         self._sync: int | None = None
         self._reported: object = None
         self._is_asked = False
 
     def run(self) -> None:
-        """Work until the goodbyes after the order "stop" are said.
+        """Run until the BGP and BFD sessions have been shut down after the "stop" message.
 
         :raises EOFError: when the control process or ExaBGP is gone.
         :raises TimeoutError: when ExaBGP does not answer.
@@ -110,7 +116,8 @@ class Speaker:
                 self._sync = order["number"]
             case "configure":
                 self._sessions = [read_session(it) for it in order["sessions"]]
-                self._watchdog_seconds, self._former_names = order["watchdog_seconds"], order.get("former_names", {})
+                self._watchdog_seconds = order["watchdog_seconds"]
+                self._former_names = order.get("former_names", {})
                 self._dialogue.is_starting = order.get("is_starting", False)
                 self._paths.set_sessions(self._sessions, now)
                 self._load_sessions()
@@ -118,7 +125,8 @@ class Speaker:
             case "retain":
                 self._dialogue.retain(self._table.find_prefixes(order["tenures"]))
             case "stop":
-                self._sessions, self._stop_at = [], now + GOODBYE_SECONDS
+                self._sessions = []
+                self._stop_at = now + GOODBYE_SECONDS
                 self._paths.set_sessions((), now)
                 self._dialogue.shut_down()
             case _:
@@ -137,7 +145,8 @@ class Speaker:
             self._sync = None
         states = [(name, it.families, it.is_up, it.problem) for name, it in self._dialogue.peerings.items()]
         if self._is_asked or states != self._reported:
-            self._is_asked, self._reported = False, states
+            self._is_asked = False
+            self._reported = states
             self._link.send({"status": {it.name: self._describe(it) for it in self._sessions}})
         asked_at = self._dialogue.asked_at
         if asked_at is not None and now > max(asked_at, self._awake_since) + self._watchdog_seconds:
@@ -152,7 +161,8 @@ class Speaker:
     def _follow_bfd(self) -> None:
         """End a session whose path has failed (RFC 5882 10.2); connect at once when the path is back."""
         for name, path in self._paths.by_name.items():
-            peering, (has_failed, is_back) = self._dialogue.peerings[name], path.take_change()
+            peering = self._dialogue.peerings[name]
+            has_failed, is_back = path.take_change()
             if has_failed and peering.is_up:
                 peering.problem = "BFD found the path to the router broken"
                 self._dialogue.reconnect(name)

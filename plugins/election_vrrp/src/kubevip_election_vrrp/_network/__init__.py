@@ -1,1 +1,1 @@
-"""The sockets of the election: for adverts, for the last will, and for neighbours on the segment."""
+"""The sockets of the election: for advertisements, for the keeper's goodbye, and for ARP and NDP."""

@@ -1,4 +1,4 @@
-"""The socket by which one router hears and sends adverts."""
+"""The socket on which one VRRP router receives and sends advertisements."""
 
 from __future__ import annotations
 
@@ -11,25 +11,32 @@ from typing import TYPE_CHECKING
 from anyio import wait_readable
 
 from kubevip_election_vrrp._network import raw
-from kubevip_election_vrrp._protocol.advert import MULTICAST, Packet
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet
 
 if TYPE_CHECKING:
     from kubevip_election_vrrp._site import Site
 
-#: More than piles up while a process hangs, so a thawed backup reads the newest advert before it looks at its timer.
+#: More packets than can queue up while the process hangs. So a backup that resumes reads the newest advertisement
+#: before it checks its timer.
 _READ_AT_ONCE = 256
 _LONGEST_BYTES = 60 + 8 + 255 * 16
-_GET_FLAGS, _GET_INDEX, _RUNNING = 0x8913, 0x8933, 0x40  # netdevice(7)
+# netdevice(7)
+_SIOCGIFFLAGS = 0x8913
+_SIOCGIFINDEX = 0x8933
+_IFF_RUNNING = 0x40
 
 
 class Link:
-    """A raw socket on one device. It hears multicast also in unicast mode, to report a peer that uses the wrong mode.
+    """A raw socket on one interface.
 
-    :raises OSError: without the device, or without CAP_NET_RAW.
+    It hears multicast also in unicast mode, to report a peer that uses the wrong mode.
+
+    :raises OSError: without the interface, or without CAP_NET_RAW.
     """
 
     def __init__(self, site: Site) -> None:
-        self._index, self._request = socket.if_nametoindex(site.device), struct.pack("40s", site.device.encode())
+        self._index = socket.if_nametoindex(site.device)
+        self._request = struct.pack("40s", site.device.encode())
         self._socket = raw.open_socket(site.device, site.source.version)
         membership = MULTICAST[site.source.version].packed
         try:
@@ -50,15 +57,15 @@ class Link:
         self._socket.close()
 
     def has_carrier(self) -> bool:
-        """Return whether the device is up and has a link.
+        """Return whether the interface is up and has a link.
 
-        :raises OSError: when the device is gone, or another one has its name.
+        :raises OSError: when the interface is gone, or another one has its name.
         """
-        (index,) = struct.unpack_from("=i", fcntl.ioctl(self._socket, _GET_INDEX, self._request), 16)
+        (index,) = struct.unpack_from("=i", fcntl.ioctl(self._socket, _SIOCGIFINDEX, self._request), 16)
         if index != self._index:
             raise OSError(0, "the device was replaced")
-        (flags,) = struct.unpack_from("=H", fcntl.ioctl(self._socket, _GET_FLAGS, self._request), 16)
-        return bool(flags & _RUNNING)
+        (flags,) = struct.unpack_from("=H", fcntl.ioctl(self._socket, _SIOCGIFFLAGS, self._request), 16)
+        return bool(flags & _IFF_RUNNING)
 
     def send(self, packet: Packet) -> None:
         """Send a packet.
@@ -83,7 +90,8 @@ class Link:
 
     def _read4(self) -> Packet:
         data = self._socket.recv(_LONGEST_BYTES)  # with the IP header, which the kernel has checked
-        source, destination = IPv4Address(data[12:16]), IPv4Address(data[16:20])
+        source = IPv4Address(data[12:16])
+        destination = IPv4Address(data[16:20])
         return Packet(source=source, destination=destination, hops=data[8], payload=data[(data[0] & 0xF) * 4 :])
 
     def _read6(self) -> Packet:

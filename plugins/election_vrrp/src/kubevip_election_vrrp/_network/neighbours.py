@@ -1,4 +1,4 @@
-"""Speaks ARP and neighbour discovery for the election: asks the gateway, and announces again after a rival."""
+"""ARP and NDP for the election: checks that the gateway answers, and announces addresses again after a split brain."""
 
 from __future__ import annotations
 
@@ -23,11 +23,12 @@ if TYPE_CHECKING:
 _AF_PACKET = 17  # the socket module names it on Linux only
 _ROUTES = Path("/proc/thread-self/net/route")
 
-ASK_EVERY_SECONDS, MISSES = 1.0, 3
+ASK_EVERY_SECONDS = 1.0
+MISSES = 3
 
 
 def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv4Address, IPv4Address]:
-    """Return the device, this machine's address there, and the address of the gateway.
+    """Return the interface, this machine's address there, and the address of the gateway.
 
     :raises OSError: when the machine has no way to it.
     """
@@ -51,12 +52,12 @@ async def watch_gateway(
     keep_open: Callable[[int], Callable[[], None]],
     answered: Callable[[], None],
 ) -> None:
-    """Ask the gateway again and again, and call `answered` for each answer; return after `MISSES` misses in a row.
+    """Send ARP requests to the gateway, and call `answered` for each reply. Return after `MISSES` misses in a row.
 
-    :raises OSError: when the device cannot ask.
+    :raises OSError: when the interface cannot ask.
     """
     arp = socket.socket(_AF_PACKET, socket.SOCK_RAW)
-    let_go = keep_open(arp.fileno())
+    release = keep_open(arp.fileno())
     try:
         arp.setblocking(False)
         misses = 0
@@ -73,7 +74,7 @@ async def watch_gateway(
                 for _ in range(1000):
                     arp.recv(1)
     finally:
-        let_go()
+        release()
         await _close(arp)
 
 
@@ -87,9 +88,9 @@ async def _hear_from(arp: socket.socket, neighbour: IPv4Address) -> None:
 
 
 async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[], bool]) -> None:
-    """Announce each address to the neighbours on its device, as long as `may_send` agrees.
+    """Announce each address to the neighbours on its interface, as long as `may_send` agrees.
 
-    :raises OSError: when a device cannot send.
+    :raises OSError: when an interface cannot send.
     """
     sender = socket.socket(_AF_PACKET, socket.SOCK_RAW)
     try:
@@ -105,5 +106,5 @@ async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[],
 
 
 async def _close(opened: socket.socket) -> None:
-    with CancelScope(shield=True):  # bounded: the kernel needs some 12 ms, for which no advert should wait
+    with CancelScope(shield=True):  # the kernel needs about 12 ms, which must not delay an advertisement
         await to_thread.run_sync(opened.close)

@@ -1,4 +1,4 @@
-"""Sends adverts on a raw socket. The keeper does so, too, as the last will of a holder: standard library only."""
+"""Sends advertisements on a raw socket. Standard library only, because the keeper sends a dead holder's goodbye."""
 
 from __future__ import annotations
 
@@ -6,28 +6,32 @@ import json
 import socket
 import struct
 
-TYPE_CHECKING = False  # the module typing is not worth its memory here
+TYPE_CHECKING = False  # importing typing would cost too much memory here
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 WILL_FUNCTION = "kubevip_election_vrrp._network.raw:say_goodbye"
 
-_PROTOCOL, _HOPS = 112, 255
+_PROTOCOL = 112
+_HOPS = 255
 _NETWORK_CONTROL = 0xC0  # DSCP CS6, as keepalived sends
-_IP_PKTINFO, _SO_BINDTODEVICE = 8, 25  # linux/in.h, asm-generic/socket.h
+# linux/in.h, asm-generic/socket.h
+_IP_PKTINFO = 8
+_SO_BINDTODEVICE = 25
 
 
 def open_socket(device: str, version: int) -> socket.socket:
-    """Return a socket that sends and hears VRRP on one device, and never blocks.
+    """Return a socket that sends and hears VRRP on one interface, and never blocks.
 
-    :raises OSError: without the device, or without CAP_NET_RAW.
+    :raises OSError: without the interface, or without CAP_NET_RAW.
     """
     raw = socket.socket(socket.AF_INET if version == 4 else socket.AF_INET6, socket.SOCK_RAW, _PROTOCOL)
     try:
         raw.setblocking(False)
         raw.setsockopt(socket.SOL_SOCKET, _SO_BINDTODEVICE, device.encode())
         if version == 4:
-            level, names = socket.IPPROTO_IP, ("IP_TTL", "IP_MULTICAST_TTL", "IP_MULTICAST_LOOP", "IP_TOS")
+            level = socket.IPPROTO_IP
+            names = ("IP_TTL", "IP_MULTICAST_TTL", "IP_MULTICAST_LOOP", "IP_TOS")
         else:
             level = socket.IPPROTO_IPV6
             names = ("IPV6_UNICAST_HOPS", "IPV6_MULTICAST_HOPS", "IPV6_MULTICAST_LOOP", "IPV6_TCLASS")
@@ -40,7 +44,7 @@ def open_socket(device: str, version: int) -> socket.socket:
 
 
 def send(raw: socket.socket, index: int, source: bytes, destination: bytes, payload: bytes) -> None:
-    """Send a payload by the device with that index; the addresses are packed.
+    """Send a payload by the interface with that index; the addresses are packed.
 
     :raises OSError: when the kernel refuses.
     """
@@ -54,14 +58,14 @@ def send(raw: socket.socket, index: int, source: bytes, destination: bytes, payl
 
 
 def make_will(goodbyes: Iterable[tuple[str, bytes, bytes, bytes]]) -> bytes:
-    """Return the payload of a will: the device, source, destination and bytes of each advert with priority 0."""
+    """Return the payload for `say_goodbye`: interface, source, destination and bytes of each priority 0 packet."""
     return json.dumps([[device, *(it.hex() for it in rest)] for device, *rest in goodbyes]).encode()
 
 
 def say_goodbye(will: bytes) -> Iterator[None]:
-    """Open the sockets, yield until the addresses are silent, then send the adverts of a will.
+    """Open the sockets, yield while the keeper closes the fence, then send the advertisements in the payload.
 
-    :raises OSError: the last error, when an advert was not sent; the others were.
+    :raises OSError: the last error, when an advertisement was not sent; the others were.
     """
     failure: OSError | None = None
     ready: list[tuple[socket.socket, int, list[bytes]]] = []

@@ -1,1 +1,1 @@
-"""VRRP without input and output (RFC 3768, RFC 9568): adverts, their mismatches, and the states of a router."""
+"""VRRP without I/O (RFC 3768, RFC 9568): advertisements, their mismatches, and the states of a router."""

@@ -1,4 +1,7 @@
-"""Compares a peer's advert with this node's own. keepalived drops an advert for any difference, and holds as well."""
+"""Finds differences between a peer's advertisement and this node's settings.
+
+They matter because keepalived drops an advertisement with any difference, and then holds the addresses too.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +10,23 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_election_vrrp._protocol.advert import HOPS, NO_AUTHENTICATION
+from kubevip_election_vrrp._protocol.advertisement import HOPS, NO_AUTHENTICATION
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from kubevip import IPAddress
-    from kubevip_election_vrrp._protocol.advert import Advert, Packet
+    from kubevip_election_vrrp._protocol.advertisement import Advertisement, Packet
 
-_MOST_SHOWN = 4  # addresses in one message
+_MAX_SHOWN = 4  # addresses in one message
 
 
 @frozen(kw_only=True)
 class Mismatch:
     """A field that differs between two routers: `key` is its name in the configuration.
 
-    `theirs` and `ours` are empty for a secret. `is_obeyed`: the advert counts all the same, so that a change can reach
-    one machine after the other.
+    `theirs` and `ours` are empty for a secret. `is_obeyed` means that the advertisement is accepted despite the
+    difference, so that a change can be rolled out one machine at a time.
     """
 
     key: str
@@ -38,21 +41,23 @@ class Mismatch:
         return f"`{self.key}` differs: {sender} has {self.theirs}, this node has {self.ours}"
 
 
-def is_foreign(theirs: Advert, ours: Advert) -> bool:
-    """Return whether an advert is of another virtual router, which has neither this ID nor any of these addresses."""
+def is_foreign(theirs: Advertisement, ours: Advertisement) -> bool:
+    """Return whether an advertisement is from another virtual router: it shares neither the ID nor any address."""
     return theirs.router_id != ours.router_id and set(ours.addresses).isdisjoint(theirs.addresses)
 
 
-def find_mismatch(packet: Packet, theirs: Advert, ours: Advert, peers: Collection[IPAddress]) -> Mismatch | None:
-    """Return the first difference between the advert in a packet and this node's own, or None.
+def find_mismatch(
+    packet: Packet, theirs: Advertisement, ours: Advertisement, peers: Collection[IPAddress]
+) -> Mismatch | None:
+    """Return the first difference between the advertisement in a packet and this node's own, or None.
 
     :param peers: the unicast peers of this node; empty with multicast.
     """
     if theirs.router_id != ours.router_id:
         return Mismatch(key="id", theirs=str(theirs.router_id), ours=str(ours.router_id))
     if packet.destination.is_multicast == bool(peers):
-        kinds = ("multicast", "unicast") if peers else ("unicast", "multicast")
-        return Mismatch(key="unicast", theirs=kinds[0], ours=kinds[1])
+        their_mode, our_mode = ("multicast", "unicast") if peers else ("unicast", "multicast")
+        return Mismatch(key="unicast", theirs=their_mode, ours=our_mode)
     if peers and packet.source not in peers:
         return Mismatch(key="peers", theirs=f"the source {packet.source}", ours=", ".join(map(str, peers)))
     if not peers and packet.hops != HOPS:  # RFC 9568 7.1; unicast may have passed routers
@@ -67,7 +72,8 @@ def find_mismatch(packet: Packet, theirs: Advert, ours: Advert, peers: Collectio
         return Mismatch(key="password")
     if ours.version == 2 and theirs.interval_seconds != ours.interval_seconds:
         return Mismatch(key="interval", theirs=f"{theirs.interval_seconds:g} s", ours=f"{ours.interval_seconds:g} s")
-    listed, own = set(theirs.addresses), set(ours.addresses)
+    listed = set(theirs.addresses)
+    own = set(ours.addresses)
     if listed != own:
         is_obeyed = not listed.isdisjoint(own)  # else another cluster uses the same ID
         return Mismatch(key="addresses", theirs=_show(listed, own), ours=_show(own, listed), is_obeyed=is_obeyed)
@@ -79,5 +85,5 @@ def find_mismatch(packet: Packet, theirs: Advert, ours: Advert, peers: Collectio
 def _show(addresses: set[bytes], others: set[bytes]) -> str:
     """Name the addresses that the other side lacks; if it lacks none, the common ones."""
     shown = sorted(addresses - others or addresses)
-    text = ", ".join(str(ip_address(it)) for it in shown[:_MOST_SHOWN]) + (" ..." if len(shown) > _MOST_SHOWN else "")
+    text = ", ".join(str(ip_address(it)) for it in shown[:_MAX_SHOWN]) + (" ..." if len(shown) > _MAX_SHOWN else "")
     return f"also {text}" if addresses > others and others else text or "none"

@@ -1,14 +1,15 @@
 """The states of a VRRP router (RFC 9568 6.4), for all IDs of one group together.
 
-It differs from the RFC in ways that keepalived cannot mind:
+The RFC's active router is called the holder here, and an advertisement with priority 0 is a goodbye. This state machine
+differs from the RFC in the following ways, all of which are compatible with keepalived:
 
-- A holder has a lease, which ends before any backup's timer does. A holder that was late for it becomes a backup.
+- A holder has a lease, which ends before any backup's timer. A holder that misses its renewal becomes a backup.
 - Every router begins as a backup, also with priority 255.
 - The best backup skips the skew after a goodbye, if it knows that it is the best.
-- An unfit holder goes on holding with a low priority, and offers the group by priority 0 now and then. So a fit
-  backup takes over even without preemption, and the address stays up when all are unfit.
+- An unfit holder keeps holding with a low priority, and periodically offers the group by sending priority 0. So a fit
+  backup takes over even without preemption, and the address stays up if all nodes are unfit.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again.
-- A goodbye may say that the addresses are silent. The other node of a pair may then take them without probes.
+- A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its probes.
 """
 
 from __future__ import annotations
@@ -18,22 +19,23 @@ import math
 
 from attrs import frozen
 
-GOODBYE, OWNER = 0, 255
+GOODBYE = 0
+OWNER = 255
 
-#: A backup waits for three intervals and more; 1.2 is the margin that other elections keep, too.
+#: A backup waits for at least three intervals. 1.2 is the safety margin that the other elections use too.
 LEASE_INTERVALS = 3 / 1.2
 
 #: Below this fitness a node cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
 _FIT = 50
-_OFFER_EVERY = 5  # adverts
-_SOONEST_REPLY_SECONDS = 0.01  # a flood of adverts gets no flood in return
+_OFFER_EVERY = 5  # advertisements
+_SOONEST_REPLY_SECONDS = 0.01  # limits the rate of replies to a flood of advertisements
 
 
 class State(enum.Enum):
     """The states; the values are the words of the status."""
 
     FAULT = "fault"
-    """A device has no link."""
+    """An interface has no link."""
     BACKUP = "backup"
     HOLDER = "holder"
 
@@ -47,10 +49,10 @@ class Rank:
 
 
 def weigh(priority: int, *, weight: int = 0, passes_checks: bool = True, added: int = 0) -> int:
-    """Return a priority after keepalived's arithmetic.
+    """Return a priority adjusted by weights, as keepalived computes it.
 
-    :param weight: the election's, which stands for all checks that have none of their own.
-    :param added: the sum of the checks' own weights that count now.
+    :param weight: the election's weight, which applies to all checks that have no weight of their own.
+    :param added: the sum of the checks' own weights that currently apply.
     """
     if priority == OWNER:  # takes no weights
         return OWNER
@@ -64,9 +66,10 @@ def rank_of(priority: int, fitness: int) -> Rank:
 
 @frozen(kw_only=True)
 class Heard:
-    """A valid advert of a peer. `wins_tie`: its source is the higher address.
+    """A valid advertisement from a peer. `wins_tie` means that its source address is higher than this node's.
 
-    `silenced_after` is for a goodbye whose sender has silenced all addresses: a time before the sender did so.
+    `silenced_after` is set for a goodbye whose sender no longer answers for the addresses. The sender stopped answering
+    no earlier than this time.
     """
 
     sender: str
@@ -77,7 +80,7 @@ class Heard:
 
 
 @frozen(kw_only=True)
-class Takeover:
+class Failover:
     """The reason for which a router became the holder, as in `kubevip.Cause`, and `Leading.vacant_until`."""
 
     kind: str
@@ -87,37 +90,49 @@ class Takeover:
     may_be_fault: bool = False
 
 
-_FIRST, UPGRADED = Takeover(kind="first", why="first"), Takeover(kind="upgraded", why="upgraded")
+_FIRST = Failover(kind="first", why="first")
+UPGRADED = Failover(kind="upgraded", why="upgraded")
 
 
 class Router:
     """One router. Call `tick` at `due`, and after every other call; it returns the priority to advertise now.
 
-    `holder` names the peer that holds, if one is known. `valid_until` is the end of this router's own lease.
-    `rivalries` counts the times that a second holder appeared beside this one.
+    `holder` is the peer that holds the group, if one is known. `valid_until` is the end of this router's own lease.
+    `split_brains` counts how often a second holder appeared while this router was the holder.
 
-    :param fail_back_seconds: how long a fit backup hears a worse holder before it preempts; None: for ever.
+    :param fail_back_seconds: how long a fit backup tolerates a worse holder before it preempts; None: forever.
     """
 
     def __init__(self, *, version: int, interval_seconds: float, fail_back_seconds: float | None, now: float) -> None:
-        self.state, self.due, self.valid_until = State.FAULT, now, -math.inf
-        self.rank, self.takeover, self.rivalries = Rank(1, is_fit=False), _FIRST, 0
+        self.state = State.FAULT
+        self.due = now
+        self.valid_until = -math.inf
+        self.rank = Rank(1, is_fit=False)
+        self.failover = _FIRST
+        self.split_brains = 0
         self.holder: Heard | None = None
         self.may_hold = True
         """False: a backup only listens, even when nobody holds."""
         self.other_priorities: tuple[int, ...] | None = None
         """The priorities of all other members when they are fit; None where the members are not known."""
-        self._version, self._interval, self._fail_back = version, interval_seconds, fail_back_seconds
-        self._pause_until = self._sent_at = self._rival_at = self._offered_until = -math.inf
-        self._better_since, self._until_offer, self._has_yielded = math.inf, 0, False
+        self._version = version
+        self._interval = interval_seconds
+        self._fail_back = fail_back_seconds
+        self._pause_until = -math.inf
+        self._sent_at = -math.inf
+        self._second_holder_at = -math.inf
+        self._offered_until = -math.inf
+        self._better_since = math.inf
+        self._until_offer = 0
+        self._has_yielded = False
 
     def interval_at(self, now: float) -> float:
-        """Return the interval that an advert carries now."""
+        """Return the interval that an advertisement carries now."""
         return max(self._interval, math.ceil(100 * max(self._pause_until - now, 0) / LEASE_INTERVALS) / 100)
 
-    def has_rival(self, now: float) -> bool:
-        """Return whether another holder has advertised beside this one lately."""
-        return now < self._rival_at + 3 * self._interval
+    def has_second_holder(self, now: float) -> bool:
+        """Return whether a second holder has advertised recently."""
+        return now < self._second_holder_at + 3 * self._interval
 
     def pause(self, until: float, now: float) -> None:
         """Make backups wait until `until` (version 3); minus infinity ends that. A holder advertises it at once."""
@@ -126,32 +141,38 @@ class Router:
             self.due = now
 
     def resume(self, until: float, now: float) -> None:
-        """Go on holding in a pause that the process before this one began."""
-        self.state, self.valid_until, self.takeover = State.HOLDER, until, UPGRADED
+        """Keep holding after an upgrade, during the pause that the previous process announced."""
+        self.state = State.HOLDER
+        self.valid_until = until
+        self.failover = UPGRADED
         self.pause(until, now)
 
     def set_link(self, is_up: bool, now: float) -> None:
-        """Record whether adverts can be sent and heard."""
+        """Record whether advertisements can be sent and heard."""
         if not is_up:
-            self.state, self.holder, self.due = State.FAULT, None, now + self._interval
+            self.state = State.FAULT
+            self.holder = None
+            self.due = now + self._interval
         elif self.state is State.FAULT:
             self._listen(now, _FIRST)
 
     def set_rank(self, rank: Rank, now: float) -> None:
         """Change this node's rank; a holder advertises it at once."""
         if rank != self.rank:
-            self.rank, self._better_since, self._until_offer = rank, math.inf, 0
+            self.rank = rank
+            self._better_since = math.inf
+            self._until_offer = 0
             if self.state is State.HOLDER:
                 self.due = now
 
-    def hear(self, advert: Heard, now: float) -> None:
-        """Handle a peer's advert."""
+    def hear(self, advertisement: Heard, now: float) -> None:
+        """Handle a peer's advertisement."""
         if self.state is State.HOLDER:
-            self._hear_as_holder(advert, now)
-        elif self.state is State.BACKUP and advert.priority == GOODBYE:
-            self._hear_goodbye(advert, now)
+            self._hear_as_holder(advertisement, now)
+        elif self.state is State.BACKUP and advertisement.priority == GOODBYE:
+            self._hear_goodbye(advertisement, now)
         elif self.state is State.BACKUP:
-            self._hear_as_backup(advert, now)
+            self._hear_as_backup(advertisement, now)
 
     def tick(self, now: float) -> int | None:
         """Run the timers that are due; return the priority to advertise, or None. Read `now` before sending."""
@@ -159,46 +180,52 @@ class Router:
             self._has_yielded = False
             return self.rank.priority
         if self.state is State.HOLDER and now >= self.valid_until:
-            self._listen(now, Takeover(kind="returned", why="this node was late", silent_since=self.valid_until))
+            self._listen(now, Failover(kind="returned", why="this node was late", silent_since=self.valid_until))
         if now < self.due or self.state is State.FAULT:
             return None
         if self.state is State.BACKUP and not self.may_hold:
-            self.holder, self.due = None, now + self._interval
+            self.holder = None
+            self.due = now + self._interval
             return None
         if self.state is State.BACKUP:
-            self.state, self.holder, self._until_offer = State.HOLDER, None, _OFFER_EVERY
-        self._sent_at, self.due = now, now + self._interval
+            self.state = State.HOLDER
+            self.holder = None
+            self._until_offer = _OFFER_EVERY
+        self._sent_at = now
+        self.due = now + self._interval
         self.valid_until = now + LEASE_INTERVALS * self.interval_at(now)
         self._until_offer -= 1
         if self.rank.is_fit or self._until_offer > 0:
             return self.rank.priority
-        self._until_offer, self._offered_until = _OFFER_EVERY, now + 2 * self._interval
+        self._until_offer = _OFFER_EVERY
+        self._offered_until = now + 2 * self._interval
         return GOODBYE
 
-    def _hear_as_holder(self, advert: Heard, now: float) -> None:
-        is_better = (advert.priority, advert.wins_tie) > (self.rank.priority, False)
-        if is_better or (advert.priority != GOODBYE and now < self._offered_until):
+    def _hear_as_holder(self, advertisement: Heard, now: float) -> None:
+        is_better = (advertisement.priority, advertisement.wins_tie) > (self.rank.priority, False)
+        if is_better or (advertisement.priority != GOODBYE and now < self._offered_until):
             self._has_yielded = is_better
-            self._follow(advert, now)
+            self._follow(advertisement, now)
             return
         self.due = min(self.due, max(now, self._sent_at + _SOONEST_REPLY_SECONDS))
-        if advert.priority != GOODBYE and now > self._rival_at + 3 * advert.interval_seconds:
-            self.rivalries += 1
-        self._rival_at = now
+        if advertisement.priority != GOODBYE and now > self._second_holder_at + 3 * advertisement.interval_seconds:
+            self.split_brains += 1
+        self._second_holder_at = now
 
-    def _hear_goodbye(self, advert: Heard, now: float) -> None:
+    def _hear_goodbye(self, advertisement: Heard, now: float) -> None:
         before = OWNER if self.holder is None else self.holder.priority
         self.holder = None
-        self.takeover = Takeover(
+        self.failover = Failover(
             kind="stopped",
-            why=f"{advert.sender} gave it up",
+            why=f"{advertisement.sender} gave it up",
             silent_since=now,
-            vacant_until=self._vacant_until(advert),
+            vacant_until=self._vacant_until(advertisement),
             may_be_fault=True,  # a stop, a drain, a crash and a failed check all send the same goodbye
         )
-        self.due = now + self._skew(advert.interval_seconds)
+        self.due = now + self._skew(advertisement.interval_seconds)
         if not self.rank.is_fit and before >= self.rank.priority:
-            self.due += advert.interval_seconds  # if that was an offer, the holder's next advert comes first
+            # If that was an offer, the holder's next advertisement comes first.
+            self.due += advertisement.interval_seconds
         elif self.other_priorities is not None:
             as_good = sum(priority >= self.rank.priority for priority in self.other_priorities)
             if len(self.other_priorities) == 1 or as_good <= (before >= self.rank.priority):
@@ -207,36 +234,38 @@ class Router:
     def _vacant_until(self, goodbye: Heard) -> float:
         """Return until when no other node can have the addresses after a goodbye.
 
-        The sender listens for three intervals before it holds again. A third member might miss this node's advert and
-        take over at the same moment, so only a pair can be sure.
+        The sender listens for three intervals before it holds again. A third member might miss this node's
+        advertisement and take over at the same moment, so only a pair can be sure.
         """
         if self.other_priorities is None or len(self.other_priorities) != 1:
             return -math.inf
         return goodbye.silenced_after + LEASE_INTERVALS * min(goodbye.interval_seconds, self._interval)
 
-    def _hear_as_backup(self, advert: Heard, now: float) -> None:
-        is_worse = self.rank.is_fit and advert.priority < self.rank.priority
+    def _hear_as_backup(self, advertisement: Heard, now: float) -> None:
+        is_worse = self.rank.is_fit and advertisement.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
         if self._fail_back is not None and now >= self._better_since + self._fail_back:  # the timer runs on
-            is_lowered = advert.priority < min(self.other_priorities or (OWNER,))  # perhaps by a failed check
-            self.holder = advert
-            self.takeover = Takeover(
-                kind="preferred", why=f"{advert.sender} has a lower priority", may_be_fault=is_lowered
+            is_lowered = advertisement.priority < min(self.other_priorities or (OWNER,))  # perhaps by a failed check
+            self.holder = advertisement
+            self.failover = Failover(
+                kind="preferred", why=f"{advertisement.sender} has a lower priority", may_be_fault=is_lowered
             )
         else:
-            self._follow(advert, now)
+            self._follow(advertisement, now)
 
     def _follow(self, holder: Heard, now: float) -> None:
-        self._listen(now, Takeover(kind="lost", why=f"{holder.sender} is silent", silent_since=now), holder)
+        self._listen(now, Failover(kind="lost", why=f"{holder.sender} is silent", silent_since=now), holder)
 
-    def _listen(self, now: float, takeover: Takeover, holder: Heard | None = None) -> None:
-        """Be a backup that takes over unless it hears an advert in time."""
+    def _listen(self, now: float, failover: Failover, holder: Heard | None = None) -> None:
+        """Be a backup that takes over unless it hears an advertisement in time."""
         if self.state is not State.BACKUP:
             self._better_since = math.inf
         interval = self._interval if holder is None else holder.interval_seconds
-        self.state, self.holder, self.takeover = State.BACKUP, holder, takeover
+        self.state = State.BACKUP
+        self.holder = holder
+        self.failover = failover
         self.due = now + 3 * interval + self._skew(interval)
 
     def _skew(self, interval_seconds: float) -> float:
-        """Return the time by which better backups come first (RFC 3768 6.1, RFC 9568 6.1)."""
+        """Return the skew time, which lets backups with a higher priority act first (RFC 3768 6.1, RFC 9568 6.1)."""
         return (256 - self.rank.priority) / 256 * (1.0 if self._version == 2 else interval_seconds)

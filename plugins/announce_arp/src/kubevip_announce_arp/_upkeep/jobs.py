@@ -1,7 +1,7 @@
-"""Gives the kernel's thread one piece of work at a time: a *turn*.
+"""Gives the kernel thread one job at a time.
 
-All changes that are requested during a turn go into the next one together. So a thousand tasks that each ask for one
-address cause a few writes to the kernel, and the first of them waits for nobody.
+All changes that are requested while a job runs go into the next job together. So a thousand tasks that each add one
+address cause only a few writes to the kernel, and the first task does not have to wait.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 
 
 class Plan(NamedTuple):
-    """The work of one turn, and the function that takes its outcome in the event-loop thread."""
+    """The work of one job, and the function that takes its outcome in the event-loop thread."""
 
     work: Work
     finish: Callable[[Outcome], None]
 
 
-class Turns:
-    """Starts turns, and tells waiting tasks when theirs is done. In the event-loop thread only.
+class JobScheduler:
+    """Starts jobs, and wakes the tasks that wait for them. In the event-loop thread only.
 
     :param plan: takes the requested changes out of their queues, and returns the plan for them.
     :param has_requests: returns whether those queues hold more.
-    :param due_at: returns when the next turn is due without any request.
+    :param due_at: returns when the next job is due without any request.
     """
 
     def __init__(
@@ -43,16 +43,23 @@ class Turns:
         has_requests: Callable[[], bool],
         due_at: Callable[[], float],
     ) -> None:
-        self._thread, self._plan, self._has_requests, self._due_at = thread, plan, has_requests, due_at
+        self._thread = thread
+        self._plan = plan
+        self._has_requests = has_requests
+        self._due_at = due_at
         self._waiting_for_next: list[Event] = []
         self._waiting_for_current: list[Event] = []
-        self._is_busy, self._idle = False, Event()  # of the thread
-        self._woken, self._sleeps_until = Event(), math.inf  # of `run`
+        # the state of the thread
+        self._is_busy = False
+        self._idle = Event()
+        # the state of `run`
+        self._woken = Event()
+        self._sleeps_until = math.inf
         self.is_over = False
-        """Whether `stop` was called: no turn comes any more."""
+        """Whether `stop` was called, so that no further job runs."""
 
     async def run(self) -> None:
-        """Start a turn whenever one is due or `wake` was called, until cancelled."""
+        """Start a job whenever one is due or `wake` was called, until cancelled."""
         while True:
             self._sleeps_until = self._due_at()
             with move_on_at(self._sleeps_until):
@@ -63,17 +70,17 @@ class Turns:
             self.start()
 
     def stop(self) -> None:
-        """Wake all tasks that wait for a turn, and let no other wait."""
+        """Wake all tasks that wait for a job, and make later calls of `flush` return at once."""
         self.is_over = True
         for done in (*self._waiting_for_next, *self._waiting_for_current):
             done.set()
 
     def wake(self) -> None:
-        """Ask for a turn soon, when the tasks that are ready now have made their requests."""
+        """Request a job soon, after the tasks that are ready now have queued their changes."""
         self._woken.set()
 
     async def flush(self) -> None:
-        """Start a turn as soon as possible, and return when it is done."""
+        """Start a job as soon as possible, and return when it is done."""
         if self.is_over:
             return
         done = Event()
@@ -83,37 +90,41 @@ class Turns:
             await done.wait()
 
     def start(self) -> None:
-        """Start a turn now, unless one is under way: its end starts the next."""
+        """Start a job now. If one is already running, the next job starts when it ends."""
         if self._is_busy:
             return
-        waiting, self._waiting_for_next = self._waiting_for_next, []
+        waiting = self._waiting_for_next
+        self._waiting_for_next = []
         work, finish = self._plan()
 
-        def finish_and_tell(outcome: Outcome) -> None:
+        def finish_and_notify(outcome: Outcome) -> None:
             finish(outcome)
             for done in waiting:
                 done.set()
 
-        def go_on(outcome: Outcome) -> None:
+        def on_done(outcome: Outcome) -> None:
             self._note_idle()
-            finish_and_tell(outcome)
+            finish_and_notify(outcome)
             if self._waiting_for_next or self._has_requests():
                 self.start()
             elif self._due_at() < self._sleeps_until:
                 self.wake()
 
         if work:
-            self._is_busy, self._idle, self._waiting_for_current = True, Event(), waiting
-            self._thread.carry_out(work, go_on)
+            self._is_busy = True
+            self._idle = Event()
+            self._waiting_for_current = waiting
+            self._thread.carry_out(work, on_done)
         else:
-            finish_and_tell(Outcome())
+            finish_and_notify(Outcome())
 
     @asynccontextmanager
     async def paused(self) -> AsyncGenerator[None]:
-        """Wait for the end of the current turn, and start none while the body runs."""
+        """Wait for the end of the current job, and start none while the body runs."""
         while self._is_busy:
             await self._idle.wait()
-        self._is_busy, self._idle = True, Event()
+        self._is_busy = True
+        self._idle = Event()
         try:
             yield
         finally:

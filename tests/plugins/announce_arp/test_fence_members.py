@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kubevip_announce_arp._fence.fence import GATE_NAMES
-from kubevip_announce_arp._upkeep.guards import FenceState
+from kubevip_announce_arp._upkeep.fence_members import FenceState
 from kubevip_announce_arp._upkeep.kernel import Outcome
 
 
@@ -13,5 +13,5 @@ from kubevip_announce_arp._upkeep.kernel import Outcome
 def test_log_names_the_groups_of_a_late_renewal(lapsed, whose, caplog) -> None:
     state = FenceState("table", "")
     state.note_outcome(Outcome(lapsed=frozenset([lapsed])), was_checked=False)
-    assert caplog.messages == [f"fence: {whose} was silent for a moment, its renewal came late"]
+    assert caplog.messages == [f"fence: {whose} was blocked for a moment, because its renewal came late"]
     assert state.late_renewals == 1

@@ -1,4 +1,4 @@
-"""An advert and its bytes: version 2 (RFC 3768 5.1) and version 3 (RFC 9568 5.1)."""
+"""An advertisement and its bytes: version 2 (RFC 3768 5.1) and version 3 (RFC 9568 5.1)."""
 
 from __future__ import annotations
 
@@ -12,27 +12,32 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_election_vrrp._config import Checksum
 
-PROTOCOL, HOPS = 112, 255
+PROTOCOL = 112
+HOPS = 255
 MULTICAST: dict[int, IPAddress] = {4: IPv4Address("224.0.0.18"), 6: IPv6Address("ff02::12")}
-NO_AUTHENTICATION, PASS = 0, 1
+NO_AUTHENTICATION = 0
+PASS = 1
 
 _HEADER = struct.Struct("!BBBBHH")  # version and type, ID, priority, count, interval, checksum
-_ADVERTISEMENT, _TRAILER_BYTES = 1, 8
-#: The highest of the four reserved bits before the interval of version 3. RFC 9568 5.2.6 asks senders to clear them and
-#: receivers to ignore them. So keepalived and routers never set this bit, and read a goodbye with it as any other.
+_ADVERTISEMENT = 1
+_TRAILER_BYTES = 8
+#: The flag for `Advertisement.is_silenced`: the highest of the four reserved bits before the interval of version 3. RFC
+#: 9568 5.2.6 requires senders to clear these bits and receivers to ignore them. So keepalived and routers never set the
+#: flag, and treat a goodbye that has it like any other.
 _SILENCED = 0x8000
 _CHECKSUMS: tuple[Checksum, ...] = ("keepalived", "rfc9568", "keepalived-1.3")
 
 
 class Malformed(ValueError):
-    """A packet is no advert; the message is one of a few fixed reasons."""
+    """A packet is no advertisement; the message is one of a few fixed reasons."""
 
 
 @frozen(kw_only=True)
-class Advert:
-    """The fields of an advert. `addresses` are packed; `authentication` and `password` belong to version 2.
+class Advertisement:
+    """The fields of an advertisement. `addresses` are packed; `authentication` and `password` belong to version 2.
 
-    `is_silenced` is kubevip's own, for a goodbye of version 3: the sender had all addresses, and has silenced them.
+    `is_silenced` is kubevip's extension to a version 3 goodbye (priority 0). It says that the sender held all
+    addresses, and no longer answers for them.
     """
 
     version: int
@@ -56,43 +61,51 @@ class Packet:
     hops: int = HOPS
 
 
-def encode(advert: Advert, source: IPAddress, destination: IPAddress) -> Packet:
-    """Return the packet of an advert."""
-    body = b"".join(advert.addresses)
-    if advert.version == 2:
-        timing = advert.authentication << 8 | round(advert.interval_seconds)
-        body += advert.password[:_TRAILER_BYTES].ljust(_TRAILER_BYTES, b"\0")
+def encode(advertisement: Advertisement, source: IPAddress, destination: IPAddress) -> Packet:
+    """Return the packet of an advertisement."""
+    body = b"".join(advertisement.addresses)
+    if advertisement.version == 2:
+        timing = advertisement.authentication << 8 | round(advertisement.interval_seconds)
+        body += advertisement.password[:_TRAILER_BYTES].ljust(_TRAILER_BYTES, b"\0")
     else:
-        timing = round(advert.interval_seconds * 100) | _SILENCED * advert.is_silenced
-    fields = (advert.version << 4 | _ADVERTISEMENT, advert.router_id, advert.priority, len(advert.addresses), timing)
+        timing = round(advertisement.interval_seconds * 100) | _SILENCED * advertisement.is_silenced
+    fields = (
+        advertisement.version << 4 | _ADVERTISEMENT,
+        advertisement.router_id,
+        advertisement.priority,
+        len(advertisement.addresses),
+        timing,
+    )
     unsummed = Packet(source=source, destination=destination, payload=_HEADER.pack(*fields, 0) + body)
-    payload = _HEADER.pack(*fields, _sum_up(unsummed, advert.version, advert.checksum)) + body
+    payload = _HEADER.pack(*fields, _compute_checksum(unsummed, advertisement.version, advertisement.checksum)) + body
     return Packet(source=source, destination=destination, payload=payload)
 
 
-def decode(packet: Packet, expected: Checksum = "keepalived") -> Advert:
-    """Return the advert in a packet; its `checksum` is `expected` wherever that kind fits.
+def decode(packet: Packet, expected: Checksum = "keepalived") -> Advertisement:
+    """Decode a packet. If several checksum variants match, the result's `checksum` is `expected`.
 
-    :raises Malformed: when the packet is no advert.
+    :raises Malformed: when the packet is no advertisement.
     """
-    payload, size = packet.payload, len(packet.source.packed)
+    payload = packet.payload
+    size = len(packet.source.packed)
     if len(payload) < _HEADER.size:
         raise Malformed("wrong length")
     first, router_id, priority, count, timing, _ = _HEADER.unpack_from(payload)
-    version, end = first >> 4, _HEADER.size + count * size
+    version = first >> 4
+    end = _HEADER.size + count * size
     if version not in (2, 3) or first & 0xF != _ADVERTISEMENT:
         raise Malformed("unknown version or type")
     if len(payload) != end + (_TRAILER_BYTES if version == 2 else 0):
         raise Malformed("wrong length")
     kinds: tuple[Checksum, ...] = (expected, *_CHECKSUMS)
-    checksum: Checksum | None = next((kind for kind in kinds if _sum_up(packet, version, kind) == 0), None)
+    checksum: Checksum | None = next((kind for kind in kinds if _compute_checksum(packet, version, kind) == 0), None)
     if checksum is None:
         raise Malformed("wrong checksum")
     interval_seconds = float(timing & 0xFF) if version == 2 else (timing & 0xFFF) / 100
     if not interval_seconds:
         raise Malformed("interval 0")
     authentication = timing >> 8 if version == 2 else NO_AUTHENTICATION
-    return Advert(
+    return Advertisement(
         version=version,
         router_id=router_id,
         priority=priority,
@@ -105,9 +118,10 @@ def decode(packet: Packet, expected: Checksum = "keepalived") -> Advert:
     )
 
 
-def _sum_up(packet: Packet, version: int, kind: Checksum) -> int:
+def _compute_checksum(packet: Packet, version: int, kind: Checksum) -> int:
     """Return the Internet checksum (RFC 1071) of a packet, which is 0 if the packet has the right one."""
-    data, is_ipv4 = packet.payload, packet.source.version == 4
+    data = packet.payload
+    is_ipv4 = packet.source.version == 4
     if not is_ipv4 or (version == 3 and kind != "rfc9568"):
         destination = MULTICAST[4] if is_ipv4 and kind == "keepalived-1.3" else packet.destination
         data += packet.source.packed + destination.packed + struct.pack("!HH", PROTOCOL, len(data))

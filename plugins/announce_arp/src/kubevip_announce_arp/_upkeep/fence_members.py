@@ -1,4 +1,4 @@
-"""The addresses that belong in the fence, up or not, and the fence's state for `kubevip status` and the log."""
+"""Tracks which addresses belong in the fence, assigned or not, and the fence's state for status and log."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from kubevip_announce_arp._fence.fence import GATE_NAMES
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator
 
-    from kubevip_announce_arp._upkeep.addresses import Guarded
+    from kubevip_announce_arp._upkeep.addresses import FenceMember
     from kubevip_announce_arp._upkeep.kernel import Outcome
 
 
-class Guards:
-    """Collects the addresses to add to the fence and to remove from it, for the next turn of the work.
+class FenceMembers:
+    """Collects the addresses that the next job adds to the fence or removes from it.
 
     :param wake: called when there are changes.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._wanted: Counter[Guarded] = Counter()
-        self._adding: list[tuple[Guarded, Event]] = []
-        self._removing: list[Guarded] = []
+        self._wanted: Counter[FenceMember] = Counter()
+        self._adding: list[tuple[FenceMember, Event]] = []
+        self._removing: list[FenceMember] = []
         self._parked: dict[bytes, bool] = {}
-        self._in_progress: list[tuple[Guarded, Event]] = []
+        self._in_progress: list[tuple[FenceMember, Event]] = []
 
     @property
     def count(self) -> int:
@@ -38,42 +38,44 @@ class Guards:
         return len(self._wanted)
 
     @contextmanager
-    def guarding(self, guarded: Guarded) -> Generator[Event]:
-        """Keep an address fenced while the body runs; yields an event that is set when the kernel has it."""
+    def fencing(self, fence_member: FenceMember) -> Generator[Event]:
+        """Keep an address fenced while the body runs. Yield an event that is set once the kernel has the change."""
         fenced = Event()
-        self._wanted[guarded] += 1  # more than one while a virtual IP is replaced
-        self._adding.append((guarded, fenced))
+        self._wanted[fence_member] += 1  # more than one while a virtual IP is replaced
+        self._adding.append((fence_member, fenced))
         self._wake()
         try:
             yield fenced
         finally:
-            self._wanted[guarded] -= 1
-            if not self._wanted[guarded]:
-                del self._wanted[guarded]
-                self._removing.append(guarded)
+            self._wanted[fence_member] -= 1
+            if not self._wanted[fence_member]:
+                del self._wanted[fence_member]
+                self._removing.append(fence_member)
                 self._wake()
 
     def park(self, key: bytes, *, is_parked: bool) -> None:
-        """Note whether another program keeps an address on this machine: then packets to it pass the fence."""
+        """Record whether an address is parked: another program keeps it here, so packets to it pass the fence."""
         self._parked[key] = is_parked
         self._wake()
 
     def take_parked(self) -> dict[bytes, bool]:
-        """Return the changes that `park` got since the last time."""
-        parked, self._parked = self._parked, {}
+        """Return the changes that `park` recorded since the last call."""
+        parked = self._parked
+        self._parked = {}
         return parked
 
-    def next_changes(self, most: int | None = None) -> tuple[tuple[Guarded, ...], tuple[Guarded, ...]]:
-        """Return the addresses to fence, `most` at most, and the addresses to unfence; call `done` afterwards."""
-        adding = self._adding[:most]
-        del self._adding[:most]
+    def next_changes(self, limit: int | None = None) -> tuple[tuple[FenceMember, ...], tuple[FenceMember, ...]]:
+        """Return up to `limit` addresses to fence, and all addresses to unfence. Call `done` afterwards."""
+        adding = self._adding[:limit]
+        del self._adding[:limit]
         if self._adding:
             self._wake()
-        removing, self._removing = self._removing, []
+        removing = self._removing
+        self._removing = []
         self._in_progress += adding
         return (
-            tuple(guarded for guarded, _ in adding if guarded in self._wanted),
-            tuple(guarded for guarded in removing if guarded not in self._wanted),
+            tuple(fence_member for fence_member, _ in adding if fence_member in self._wanted),
+            tuple(fence_member for fence_member in removing if fence_member not in self._wanted),
         )
 
     def done(self) -> None:
@@ -83,7 +85,7 @@ class Guards:
         self._in_progress.clear()
 
     def stop(self) -> None:
-        """Wake all waiting tasks: no more work is carried out."""
+        """Wake all waiting tasks, because no further job will run."""
         self._in_progress += self._adding
         self._adding = []
         self.done()
@@ -98,41 +100,42 @@ def name_groups(names: Collection[str]) -> str:
 
 
 class FenceState:
-    """The state of the fence, as the outcome of each turn of the work shows it.
+    """The state of the fence, derived from the outcome of each job.
 
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence, or one that does not stop ARP; else "".
     """
 
     def __init__(self, table: str, unfenced: str) -> None:
-        self._table, self._passing = table, ""
+        self._table = table
+        self._transient_problem = ""
         self.unfenced = unfenced
         self.has_tables = bool(table)
         self.late_renewals = 0
-        """How often the fence silenced addresses for a moment, because their renewal came late."""
+        """How often the fence briefly blocked addresses because their renewal was late."""
 
     @property
     def problem(self) -> str:
-        """Why addresses may be unfenced, for good or at the moment; "" while all are fenced."""
-        return self.unfenced or self._passing
+        """Why addresses may be unfenced, permanently or temporarily; "" while all are fenced."""
+        return self.unfenced or self._transient_problem
 
     def __str__(self) -> str:
         """Show as "nft", or as "unfenced: " and why."""
         return f"unfenced: {self.problem}" if self.problem else "nft"
 
     def note_outcome(self, outcome: Outcome, *, was_checked: bool) -> None:
-        """Log and keep the fence's faults in an outcome. The work looked at the tables if it `was_checked`."""
+        """Log and record the fence's errors in an outcome. `was_checked` says that the job verified the tables."""
         if outcome.lapsed:
             self.late_renewals += 1
             has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # a gate's name means nothing to people
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
-            _logger.warning("fence: %s was silent for a moment, its renewal came late", whose)
+            _logger.warning("fence: %s was blocked for a moment, because its renewal came late", whose)
         if outcome.was_removed:
             _logger.warning("fence: somebody removed or changed the tables %s; they are back", self._table)
-            self._passing = "somebody removed or changed its tables, they were put back"
+            self._transient_problem = "somebody removed or changed its tables, they were put back"
         elif outcome.fence_error:
-            if outcome.fence_error != self._passing:
+            if outcome.fence_error != self._transient_problem:
                 _logger.error("fence: %s", outcome.fence_error)
-            self._passing = outcome.fence_error
+            self._transient_problem = outcome.fence_error
         elif was_checked:
-            self._passing = ""
+            self._transient_problem = ""

@@ -13,7 +13,7 @@ from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
 
 from kubevip import Duration
 from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._arp import doubts
+from kubevip_announce_arp._arp import pauses
 from kubevip_announce_arp._config import ArpConfig
 from kubevip_announce_arp.plugin import ARP
 from kubevip_netfilter.frames import announcement, mark_of
@@ -27,7 +27,7 @@ SIGNS = ("successor", "hardware clock", "wall clock")
 async def resumed(sign, wire, tmp_path, monkeypatch):
     """Yield the tenure of a holder that announces twenty times a second, and has just seen the sign of a pause."""
     clock = tmp_path / "since_epoch"
-    monkeypatch.setattr(doubts, "HARDWARE_CLOCK", clock)
+    monkeypatch.setattr(pauses, "HARDWARE_CLOCK", clock)
     clock.write_text("1700000000\n")
     host, tenure = (
         attrs.evolve(make_host(tmp_path), marks=lambda group: ("n1", "n2")),
@@ -52,7 +52,7 @@ async def resumed(sign, wire, tmp_path, monkeypatch):
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch, sign) -> None:
     async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
-        await sleep(doubts.LEAST_SECONDS)
+        await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         await sleep(0.3)
         assert taken(wire) == []
@@ -63,7 +63,7 @@ async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch,
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypatch, sign) -> None:
     async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
-        await sleep(doubts.LEAST_SECONDS)
+        await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         tenure.renew(5)  # the time that it has to withdraw
         await sleep(0.2)
