@@ -249,7 +249,7 @@ async def test_waiting_client_hears_when_the_server_answers_others(tmp_path: Pat
 
 @pytest.mark.process
 async def test_request_refuses_an_endless_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "MOST_ANSWER_BYTES", 1000)
+    monkeypatch.setattr(client, "MAX_ANSWER_BYTES", 1000)
     async with serving(answer(200, b" " * 5000)) as server:
         with pytest.raises(BadAnswer, match="more than 1000 bytes"):
             await ask(kubeconfig(tmp_path, server.port))

@@ -16,7 +16,7 @@ from tests.plugins.cloud_provider.running import (
     service,
 )
 
-from kubevip_cloud_provider._allocation.entries import MOST_ENTRIES
+from kubevip_cloud_provider._allocation.entries import MAX_ENTRIES
 from kubevip_cloud_provider._cluster import view
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail
@@ -227,7 +227,7 @@ async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
     cluster.fail(
         refused, when=lambda it: it.method != "GET" and it.path.startswith("/api/v1/namespaces/shop/configmaps")
     )
-    many = [{"name": f"p{port}", "port": port, "protocol": "TCP"} for port in range(1, MOST_ENTRIES + 2)]
+    many = [{"name": f"p{port}", "port": port, "protocol": "TCP"} for port in range(1, MAX_ENTRIES + 2)]
     put_service(cluster, "shop/a")
     put_service(cluster, "blog/a", ports=many)
     async with providing(cluster):
@@ -236,7 +236,7 @@ async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
         await sleep(5)
         assert service(cluster, "shop/a") is None
         assert all(addresses(cluster, "shop/b", "blog/a"))
-        assert len(entries(cluster, "blog")) == MOST_ENTRIES
+        assert len(entries(cluster, "blog")) == MAX_ENTRIES
     reported = [it.getMessage() for it in caplog.records if "does not list all addresses" in it.getMessage()]
     assert sorted(line.partition(": ")[2] for line in reported) == [
         "422 Invalid: the field is immutable",

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kubevip_election_k8s._election.last_will import access_of
+from kubevip_election_k8s._election.cleanup_action import access_of
 from kubevip_k8s import Credentials
 
 

@@ -15,7 +15,7 @@ from tests.plugins.election_k8s.nodes import CONFIG, opened
 
 from kubevip_election_k8s._config import Scope
 from kubevip_election_k8s._election import election
-from kubevip_election_k8s._election.pace import BURST, GROWTH_PER_SECOND, MOST_AT_ONCE, MOST_PER_SECOND, Pace
+from kubevip_election_k8s._election.rate_limit import BURST, GROWTH_PER_SECOND, MAX_AT_ONCE, MAX_PER_SECOND, RateLimiter
 from kubevip_k8s.leases import LeaseName
 
 pytestmark = pytest.mark.anyio
@@ -68,7 +68,7 @@ async def test_outage_costs_few_requests_when_many_leases_wait(
         node.way.is_cut = True
         before = len(node.way.requests)
         await sleep(30)
-        assert len(node.way.requests) - before <= 30 * (MOST_AT_ONCE / 0.4 + 4)  # the watch is tried again, too
+        assert len(node.way.requests) - before <= 30 * (MAX_AT_ONCE / 0.4 + 4)  # the watch is tried again, too
         assert sum("refused" in it.getMessage() for it in caplog.records if it.levelno >= logging.WARNING) <= 3
         node.way.is_cut = False
         await sleep(2)
@@ -76,35 +76,35 @@ async def test_outage_costs_few_requests_when_many_leases_wait(
 
 
 async def test_pace_lets_the_most_urgent_request_go_first() -> None:
-    pace, order = Pace(LoopClock(), 1.0), list[float]()
+    limiter, order = RateLimiter(LoopClock(), 1.0), list[float]()
 
     async def ask(due: float, seconds: float = 1.0) -> None:
-        async with pace.turn(due):
+        async with limiter.slot(due):
             order.append(due)
             await sleep(seconds)
 
     async with create_task_group() as tg:
-        for number in range(MOST_AT_ONCE):
+        for number in range(MAX_AT_ONCE):
             tg.start_soon(ask, 0.0, 0.1 * (number + 1))
         await sleep(0.01)
         for due in (3.0, 1.0, 2.0):
             tg.start_soon(ask, due)
-    assert order[MOST_AT_ONCE:] == [1.0, 2.0, 3.0]
+    assert order[MAX_AT_ONCE:] == [1.0, 2.0, 3.0]
 
 
 async def test_pace_gives_a_turn_back_when_its_user_is_cancelled() -> None:
-    pace = Pace(LoopClock(), 1.0)
+    limiter = RateLimiter(LoopClock(), 1.0)
 
     async def ask() -> None:
-        async with pace.turn(0.0):
+        async with limiter.slot(0.0):
             await sleep(1000)
 
     async with create_task_group() as tg:
-        for _ in range(3 * MOST_AT_ONCE):
+        for _ in range(3 * MAX_AT_ONCE):
             tg.start_soon(ask)
         await sleep(1)
         tg.cancel_scope.cancel()
-    async with pace.turn(0.0) as turn:
+    async with limiter.slot(0.0) as turn:
         assert not turn.has_waited
 
 
@@ -123,25 +123,25 @@ class HandClock:
 
 def test_pace_admits_as_many_leases_as_it_may_renew() -> None:
     clock = HandClock()
-    pace = Pace(clock, 2.0)
-    names = [LeaseName("kube-system", str(number)) for number in range(2 * MOST_PER_SECOND + 1)]
+    limiter = RateLimiter(clock, 2.0)
+    names = [LeaseName("kube-system", str(number)) for number in range(2 * MAX_PER_SECOND + 1)]
     for name in names[:-1]:
         clock.time += 1.0
-        assert pace.admit(name)
+        assert limiter.admit(name)
     clock.time += 1.0
-    assert not pace.admit(names[-1])
-    assert pace.refused.value
-    assert pace.admit(names[0])
-    pace.dismiss(names[0])
-    assert pace.admit(names[-1])
+    assert not limiter.admit(names[-1])
+    assert limiter.refused.value
+    assert limiter.admit(names[0])
+    limiter.dismiss(names[0])
+    assert limiter.admit(names[-1])
 
 
 def test_pace_admits_a_few_leases_at_a_time() -> None:
     """The renewals of the first ones have to show how fast the API is."""
     clock = HandClock()
-    pace = Pace(clock, 1.0)
+    limiter = RateLimiter(clock, 1.0)
     names = [LeaseName("kube-system", str(number)) for number in range(90)]
-    assert sum(map(pace.admit, names)) == BURST
+    assert sum(map(limiter.admit, names)) == BURST
     clock.time += 1.0
-    assert sum(map(pace.admit, names)) == BURST + GROWTH_PER_SECOND
-    assert not pace.refused.value
+    assert sum(map(limiter.admit, names)) == BURST + GROWTH_PER_SECOND
+    assert not limiter.refused.value

@@ -120,10 +120,10 @@ async def test_source_waits_for_objects_that_it_may_not_read():
 
 
 def test_node_chooses_the_device_with_the_subnet():
-    subnets = Subnets(devices=frozenset({("a", ip_interface("10.0.0.1/24")), ("b", ip_interface("10.0.1.1/24"))}))
-    chosen = [subnets.choose_device(ip_address(it), ("x", "a", "b")) for it in ("10.0.1.9", "10.0.2.9")]
+    subnets = Subnets(interfaces=frozenset({("a", ip_interface("10.0.0.1/24")), ("b", ip_interface("10.0.1.1/24"))}))
+    chosen = [subnets.choose_interface(ip_address(it), ("x", "a", "b")) for it in ("10.0.1.9", "10.0.2.9")]
     assert chosen == ["b", "a"]
-    assert subnets.choose_device(ip_address("10.0.1.9"), ("x", "y")) == "x"
+    assert subnets.choose_interface(ip_address("10.0.1.9"), ("x", "y")) == "x"
 
 
 @pytest.mark.parametrize(("key", "ports"), [("k", 2), ("other", 1)])

@@ -12,7 +12,7 @@ from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_k8s._config import K8sSourceConfig
-from kubevip_source_k8s._description import foresee
+from kubevip_source_k8s._description import make_sample_state
 
 HEAD = "apiVersion: kubevip/v1\n"
 RAFT = "elections: {raft: {members: [{name: n1, address: 127.0.0.1}]}}\n"
@@ -86,7 +86,7 @@ def test_source_uses_the_election_that_has_its_lease(tmp_path: Path, capsys: pyt
     status, said = check(tmp_path, capsys, elections + SOURCE)
     assert (status, "Lease" in said) == (0, False), said
     desired = read_configuration((HEAD + elections + SOURCE).encode(), "config.yaml", {})[0]
-    resolved = resolve((desired, foresee(K8sSourceConfig())), PluginRegistry.load(None))
+    resolved = resolve((desired, make_sample_state(K8sSourceConfig())), PluginRegistry.load(None))
     assert [(it.name, it.election) for it in resolved.groups] == [("services", "k8s")]
     assert [it.name for it in resolved.of_kind(Kind.ELECTION)] == ["k8s"]
 

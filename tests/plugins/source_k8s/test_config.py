@@ -12,7 +12,7 @@ from kubevip_election_k8s._config import LeaseConfig
 from kubevip_source_k8s._config import K8sSourceConfig, Mode
 from kubevip_source_k8s._description import describe
 from kubevip_source_k8s._environment import from_environment
-from kubevip_source_k8s._objects.terms import terms_of
+from kubevip_source_k8s._objects.settings import make_settings
 from kubevip_source_k8s.plugin import K8S
 
 
@@ -63,7 +63,7 @@ def test_control_plane_variables_may_say_no() -> None:
 
 @pytest.mark.parametrize("mode", list(Mode))
 def test_elections_of_the_source_are_valid(mode: Mode) -> None:
-    terms = terms_of(K8sSourceConfig(mode=mode, namespaces=("shop",), server="https://127.0.0.1:6443"), "n1")
+    terms = make_settings(K8sSourceConfig(mode=mode, namespaces=("shop",), server="https://127.0.0.1:6443"), "n1")
     for instance in (*terms.instances, *terms.local_instances):
         assert (instance.kind, instance.section.provider) == (Kind.ELECTION, "k8s")
         config = structure(instance.section, LeaseConfig)
@@ -72,9 +72,9 @@ def test_elections_of_the_source_are_valid(mode: Mode) -> None:
 
 
 def test_source_uses_the_group_or_election_of_the_file() -> None:
-    of_group = terms_of(K8sSourceConfig(group="apps"), "n1")
+    of_group = make_settings(K8sSourceConfig(group="apps"), "n1")
     assert (of_group.group, of_group.groups, of_group.instances) == ("apps", (), ())
-    of_election = terms_of(K8sSourceConfig(election="raft"), "n1")
+    of_election = make_settings(K8sSourceConfig(election="raft"), "n1")
     assert ([group.election for group in of_election.groups], of_election.local_election) == (["raft"], "raft")
 
 

@@ -27,7 +27,7 @@ from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER, micro_time
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster
-from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory
+from kubevip_source_k8s._cluster.disk_cache import SAVE_SECONDS, DiskCache
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import K8sSourceConfig
 
@@ -300,9 +300,9 @@ async def test_node_of_metallb_frees_an_earlier_releases_lease(cluster, tmp_path
 @asynccontextmanager
 async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Following]:
     api = cluster.api()
-    memory = Memory(folder / "cluster.jsonl", api)
+    disk_cache = DiskCache(folder / "cluster.jsonl", api)
     config = K8sSourceConfig(**CHANGED)
-    node = Following(ServicesSource(api, config, node="n1", rng=Random(1), memory=memory))
+    node = Following(ServicesSource(api, config, node="n1", rng=Random(1), disk_cache=disk_cache))
     async with create_task_group() as tg:
         node.status.set(TAKES_PART)
         tg.start_soon(node.source.run, node.feed)

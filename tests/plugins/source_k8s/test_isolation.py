@@ -17,7 +17,7 @@ from kubevip_k8s.testing import Fail, FakeCluster, Stall
 from kubevip_source_k8s._config import Balance, NodeState
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
-from kubevip_source_k8s._objects.service import MOST_PORTS
+from kubevip_source_k8s._objects.service import MAX_PORTS
 
 pytestmark = pytest.mark.anyio
 
@@ -174,7 +174,7 @@ async def test_source_balances_a_limited_number_of_ports():
     cluster = cluster_of(service(ports=ports))
     async with following(cluster, balance=Balance.KUBEVIP) as running:
         await sleep(2)
-        assert (running.addresses, len(running.balancers)) == ([A], MOST_PORTS)
+        assert (running.addresses, len(running.balancers)) == ([A], MAX_PORTS)
         assert notes(cluster, "Refused") == ["spec.ports: kubevip balances the first 100 ports only; split the Service"]
 
 

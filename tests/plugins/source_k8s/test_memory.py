@@ -17,7 +17,7 @@ from tests.waiting import until_thread_is_done
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Stall
-from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory, remembering_reflector
+from kubevip_source_k8s._cluster.disk_cache import SAVE_SECONDS, DiskCache, make_cached_reflector
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import Balance, EndpointsFrom, K8sSourceConfig
 from kubevip_source_k8s._objects.copies import read_copies
@@ -47,9 +47,9 @@ def cluster() -> FakeCluster:
 @asynccontextmanager
 async def following(cluster: FakeCluster, folder: Path, **config: Any) -> AsyncGenerator[Following]:
     api = cluster.api()
-    memory = Memory(folder / "cluster.jsonl", api)
+    disk_cache = DiskCache(folder / "cluster.jsonl", api)
     settings = K8sSourceConfig(**config)
-    running = Following(ServicesSource(api, settings, node="n1", rng=Random(1), memory=memory))
+    running = Following(ServicesSource(api, settings, node="n1", rng=Random(1), disk_cache=disk_cache))
     async with create_task_group() as tg:
         tg.start_soon(running.source.run, running.feed)
         yield running
@@ -85,12 +85,12 @@ async def test_memory_keeps_a_copy_that_is_not_listed_yet(cluster: FakeCluster, 
     async with following(cluster, tmp_path) as before:
         await until_addresses(before, "192.168.0.80", "192.168.0.81")
         await remembered(tmp_path)
-    memory = Memory(file, api)
-    await memory.load()
+    disk_cache = DiskCache(file, api)
+    await disk_cache.load()
     file.unlink()
     async with create_task_group() as tg:
-        tg.start_soon(memory.keep, [remembering_reflector(api, ENDPOINT_SLICES, dict, Random(1), memory)])
-        memory.touch()
+        tg.start_soon(disk_cache.run, [make_cached_reflector(api, ENDPOINT_SLICES, dict, Random(1), disk_cache)])
+        disk_cache.touch()
         await until_thread_is_done(file.exists)
         tg.cancel_scope.cancel()
     assert "10.0.0.1" in file.read_text()

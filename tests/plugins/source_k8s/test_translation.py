@@ -13,7 +13,8 @@ from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_source_k8s._objects.endpoints import all_of, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import read_entries
 from kubevip_source_k8s._objects.service import Rules, request_of
-from kubevip_source_k8s._objects.translation import SourceSettings, Translation, Translator
+from kubevip_source_k8s._objects.settings import SourceSettings
+from kubevip_source_k8s._objects.translation.translator import Translation, Translator
 
 LOCAL = Instance(kind=Kind.ELECTION, name="services-local", section=Section(provider="k8s"))
 TERMS = SourceSettings(
@@ -175,7 +176,7 @@ def test_namespace_cannot_take_an_address_of_another() -> None:
     cluster = Cluster(service(), thief)
     assert cluster.problems == ["Service evil/thief: 192.168.0.80: shop/web, of another namespace, already uses it"]
     assert list(cluster.balancers) == ["shop/web:80/tcp"]
-    assert cluster.now.granted == {("shop", "web"): cluster.now.granted["shop", "web"]}
+    assert cluster.now.assigned == {("shop", "web"): cluster.now.assigned["shop", "web"]}
 
 
 def test_similar_names_of_namespaces_are_kept_apart() -> None:
@@ -215,7 +216,7 @@ def test_unchanged_parts_stay_the_same_object() -> None:
     after = cluster.now
     assert list(after.desired.parts.changed_since(before.desired.parts)) == ["192.168.0.80"]
     assert before.desired.parts["192.168.0.80"].vips[0] is after.desired.parts["192.168.0.80"].vips[0]
-    assert after.granted is before.granted
+    assert after.assigned is before.assigned
 
 
 def test_addresses_are_one_part_while_a_service_has_both() -> None:
@@ -254,9 +255,9 @@ def test_translation_does_not_depend_on_the_order_of_changes(seed: int) -> None:
         if rng.random() < 0.5:
             assert cluster.addresses is not None  # worked out in between
     fresh = Cluster(*services.values())
-    fresh.translator.set_endpoints(("shop", "a"), cluster.translator.endpoints(("shop", "a")))
+    fresh.translator.set_endpoints(("shop", "a"), cluster.translator._index.endpoints(("shop", "a")))
     assert {name: part for name, part in cluster.now.desired.parts.items()} == dict(fresh.now.desired.parts)
-    assert dict(cluster.now.granted) == dict(fresh.now.granted)
+    assert dict(cluster.now.assigned) == dict(fresh.now.assigned)
     assert sorted(cluster.problems) == sorted(fresh.problems)
     assert cluster.now.desired.instances == fresh.now.desired.instances
 
@@ -301,16 +302,17 @@ def test_translator_forgets_deleted_services() -> None:
     kept = {
         name: value
         for name, value in vars(cluster.translator).items()
-        if name not in ("_terms", "_may_hold", "_together", "_subnets", "_advertising", "knows_endpoints")
+        if name not in ("_settings", "_index", "_placer", "_parts", "knows_endpoints")
     }
     assert not any(kept.values())
-    together = vars(cluster.translator._together)
-    assert not any(value for name, value in together.items() if name not in ("_neighbours", "_desired"))
+    assert not any(vars(cluster.translator._index).values())
+    parts = vars(cluster.translator._parts)
+    assert not any(value for name, value in parts.items() if name not in ("_neighbours", "_desired"))
 
 
 def test_spread_addresses_share_few_subgroups() -> None:
     """Raft has to find the group of a node that does not spread in the name of each subgroup."""
-    terms = evolve(TERMS, groups=(Group(name="services", election="raft"),), has_device_groups=True)
+    terms = evolve(TERMS, groups=(Group(name="services", election="raft"),), has_interface_groups=True)
     services = [service(f"web{number}", ip=f"10.0.{number // 256}.{number % 256}") for number in range(1, 300)]
     services.append(service("lan", ip="10.1.0.7", annotations={"serviceInterface": "eth1"}))
     together, spread = (Cluster(*services, terms=evolve(terms, spreads=it)) for it in (False, True))

@@ -1,4 +1,4 @@
-"""A way to the API, and the credentials that result from it."""
+"""Describes how to reach the API server (`Access`), and the credentials that are read from that description."""
 
 from __future__ import annotations
 
@@ -14,13 +14,12 @@ KUBECONFIG = "KUBECONFIG"
 
 @frozen(kw_only=True)
 class Access:
-    """A way to the API.
+    """How to reach the API server.
 
-    `kubeconfig` is a file of kubectl's format and `context` one of its contexts (None: its current one); without a file
-    KUBECONFIG names it, or the credentials are those that Kubernetes gives to a Pod. `server`
-    ("https://127.0.0.1:6443") and `tls_server_name` take the place of what the file says: the address in it may be the
-    virtual IP itself. `is_optional`: this is one way of several, most of which are absent, so its absence is logged at
-    DEBUG only.
+    `kubeconfig` is a file in kubectl's format, and `context` is one of its contexts (None: the current context).
+    Without a file, KUBECONFIG names the file, or else the Pod's service account is used. `server`
+    ("https://127.0.0.1:6443") and `tls_server_name` override the file, because the file may name the virtual IP itself.
+    `is_optional` marks one of several alternatives, most of which are missing; its absence is logged only at DEBUG.
     """
 
     kubeconfig: Path | None = None
@@ -37,12 +36,12 @@ class Access:
 
 @frozen(kw_only=True)
 class Credentials:
-    """The credentials that an `Access` gives at a moment. Its representation shows no secret.
+    """The credentials that an `Access` provides at one moment. `repr` shows no secret.
 
-    `trust` names the origin of `authority`, for error messages. `authorization` is the header's value; where it was
-    read from a `token_file`, that file has the newest. `headers` go with each request as well: in whose name it is made
-    (`as` of a kubeconfig). `authority`, `certificate` and `key` are PEM, "" where there is none. Everything is to be
-    read again when one of the `files` changes, and at the time `renew_at`, if there is one.
+    `authority` (the CA), `certificate` and `key` are PEM, or "" if absent. `trust` names where the CA came from, for
+    error messages. `authorization` is the value of the Authorization header. If it came from a `token_file`, that file
+    has the newest token. `headers` are impersonation headers (`as` in a kubeconfig) for every request. The credentials
+    must be read again when one of the `files` changes, and at `renew_at` if that is set.
     """
 
     server: str

@@ -52,13 +52,13 @@ class Api(Protocol):
         timeout_seconds: float,
         each: Callable[[object], None] | None = None,
     ) -> JsonObject:
-        """Send one request, whole within `timeout_seconds`, and return the decoded answer.
+        """Send one request and return the decoded response. `timeout_seconds` limits the whole exchange.
 
-        The request is never repeated. Cancellation closes its connection; the server may have carried it out by then.
+        The request is never retried. Cancellation closes its connection; the server may already have applied the
+        request.
 
-        :param each: takes the objects of a list, one after the other and with pauses, in which other tasks run; the
-            answer has no `items` then. Its errors are raised here. It may have received some objects when the request
-            fails.
+        :param each: called with each object of a list, with pauses in which other tasks run. The response then has no
+            `items`. Errors from `each` propagate. If the request fails, `each` may already have received some objects.
         :raises ApiError: the subclass says why.
         """
         ...

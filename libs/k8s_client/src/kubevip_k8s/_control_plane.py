@@ -1,7 +1,7 @@
-"""Reaches the API from a node of the control plane: at its own API server, with the first login that works.
+"""Reaches the API server from a control-plane node: connects to the local server, with the first login that works.
 
-It never uses the address in a kubeconfig, which is the virtual IP that this node may have yet to bring up, and never
-the cluster IP: kube-proxy brings it up, and waits for the virtual IP.
+The address in a kubeconfig is never used, because it is the virtual IP, which this node may still have to assign. The
+cluster IP is never used either, because kube-proxy provides it, and kube-proxy waits for the virtual IP.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from kubevip_k8s._api import JSON, NO_QUERY, Api, CountsAnswers, JsonObject, Sup
 from kubevip_k8s._errors import ApiError, Forbidden, NoAccess
 from kubevip_k8s._http.client import open_api
 
-SERVER, SERVER_NAME = "https://127.0.0.1:6443", "kubernetes"
+SERVER = "https://127.0.0.1:6443"
+SERVER_NAME = "kubernetes"
 
 #: kubeadm's, then those of k3s, rke2 and k0s; before all of them comes the service account of a Pod.
 KUBECONFIGS = (
@@ -45,10 +46,9 @@ def own_server(
 ) -> tuple[Access, ...]:
     """Return the logins that this node may use at its own API server, best first.
 
-    A kubeconfig that the user names is the only login.
-
-    kubeadm from 1.29 on gives `admin.conf` its rights at the end of its first run only, and `super-admin.conf` to the
-    first node to have some until then. `server` and `tls_server_name` replace `SERVER` and `SERVER_NAME`.
+    If the user names a kubeconfig, that is the only login. From 1.29 on, kubeadm gives `admin.conf` its permissions
+    only at the end of its first run; until then the first node has to use `super-admin.conf`. `server` and
+    `tls_server_name` override `SERVER` and `SERVER_NAME`.
     """
     is_named = kubeconfig is not None or bool(os.environ.get(KUBECONFIG))
     files = (kubeconfig,) if is_named else (None, *KUBECONFIGS)
@@ -66,7 +66,7 @@ def own_server(
 
 @asynccontextmanager
 async def open_control_plane_api(candidates: Sequence[Access], open_one: OpenApi = open_api) -> AsyncGenerator[Api]:
-    """Open the API with the first of `candidates` that exists and is not refused; each request chooses anew.
+    """Open the API with the first of `candidates` that exists and is not refused; each request chooses again.
 
     Until one of the kubeconfigs exists, requests fail with `NoAccess`. A login that is refused (403) is passed over for
     10 s while there is another one. Opening sends no request. Needs what `open_one` needs.

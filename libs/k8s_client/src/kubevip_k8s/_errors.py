@@ -44,7 +44,9 @@ class Refused(ApiError):
     """
 
     def __init__(self, status: int, reason: str, message: str) -> None:
-        self.status, self.reason, self.message = status, reason, message
+        self.status = status
+        self.reason = reason
+        self.message = message
         super().__init__(f"{status} {reason}: {message}" if reason else f"{status}: {message}")
 
 
@@ -100,9 +102,11 @@ _BY_STATUS: Mapping[int, type[Refused]] = {
 
 def error_of_status(status: int, answer: object, retry_after_seconds: float | None = None) -> Refused:
     """Return the error for HTTP's `status` and the decoded body, which may be a Status object."""
-    reason, message = "", ""
+    reason = ""
+    message = ""
     if body := as_mapping(answer):
-        reason, message = as_text(body.get("reason")), as_text(body.get("message"))
+        reason = as_text(body.get("reason"))
+        message = as_text(body.get("message"))
     elif answer:
         message = str(answer)
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else Refused)

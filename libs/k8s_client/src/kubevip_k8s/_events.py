@@ -30,14 +30,14 @@ REQUEST_SECONDS = 5.0
 
 #: events.k8s.io/v1 takes 1024 bytes of note.
 LONGEST_NOTE = 1000
-#: At most so many Events at once in a namespace, and so many a second after that: 5,000 Services may change their
-#: holder in one moment.
-EVENT_BURST, PER_SECOND = 25, 1.0
-#: All namespaces together may send as many Events as this many namespaces, so that one cannot use up the Events of the
-#: others.
+#: The rate limit for each namespace: a burst, then this many Events a second. 5,000 Services may fail over at once.
+EVENT_BURST = 25
+PER_SECOND = 1.0
+#: The overall rate limit is this multiple of a namespace's limit, so that one namespace cannot starve the rest.
 SHARES = 4
-#: So many sent Events are remembered, to save a request for each repetition; and for as long as the server keeps them.
-MOST_REMEMBERED, REMEMBERED_SECONDS = 10_000, 3600.0
+#: Sent Events are remembered to avoid repeating the request: this many, for as long as the server keeps Events.
+MAX_REMEMBERED = 10_000
+REMEMBERED_SECONDS = 3600.0
 
 
 class EventWriter:
@@ -48,7 +48,10 @@ class EventWriter:
     """
 
     def __init__(self, api: Api, *, controller: str, node: str, is_on: bool = True) -> None:
-        self._api, self._controller, self._node, self._is_on = api, controller, node, is_on
+        self._api = api
+        self._controller = controller
+        self._node = node
+        self._is_on = is_on
         self._limit = EventLimit()
         self._waiting: deque[Notice] = deque()  # bounded by the limit
         self._wakeup = Event()
@@ -147,7 +150,8 @@ class _Bucket:
 
     def has_token(self, now: float) -> bool:
         refilled = self.tokens + (now - self.at) * PER_SECOND * self.shares
-        self.tokens, self.at = min(float(EVENT_BURST * self.shares), refilled), now
+        self.tokens = min(float(EVENT_BURST * self.shares), refilled)
+        self.at = now
         return self.tokens >= 1
 
 
@@ -173,7 +177,7 @@ class EventLimit:
             return False
         own = self._namespaces.pop(namespace, None) or _Bucket()
         self._namespaces[namespace] = own
-        if len(self._namespaces) > MOST_REMEMBERED:
+        if len(self._namespaces) > MAX_REMEMBERED:
             del self._namespaces[next(iter(self._namespaces))]
         if not (own.has_token(now) and self._all.has_token(now)):
             self.dropped += 1
@@ -182,6 +186,6 @@ class EventLimit:
         self._all.tokens -= 1
         self._sent[key] = now
         self._sent.move_to_end(key)
-        if len(self._sent) > MOST_REMEMBERED:
+        if len(self._sent) > MAX_REMEMBERED:
             self._sent.popitem(last=False)
         return True

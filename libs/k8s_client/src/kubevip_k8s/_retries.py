@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 
     from kubevip_k8s.fields import Key
 
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+FIRST_PAUSE_SECONDS = 1.0
+LONGEST_PAUSE_SECONDS = 60.0
 #: The pause after an attempt that failed again: any number of refused objects cost five requests a second.
 SPACING_SECONDS = 0.2
 
-_MOST_PROBLEMS = 5
+_MAX_PROBLEMS = 5
 #: These statuses mean that the credentials, the server or a proxy before it fail for every object.
 _GENERAL_STATUSES = (401, 429, 502, 503, 504)
 
@@ -36,7 +37,7 @@ def may_concern_one_object(error: ApiError) -> bool:
 
 
 class Retries:
-    """The objects whose last write failed, each with a backoff of its own. Their writers leave them to `run`."""
+    """The objects whose last write failed, each with its own backoff. Writers skip them, and `run` retries them."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
@@ -50,7 +51,7 @@ class Retries:
     @property
     def problems(self) -> list[str]:
         """The first few objects, each with its error."""
-        found = islice(self._failed.items(), _MOST_PROBLEMS)
+        found = islice(self._failed.items(), _MAX_PROBLEMS)
         return [f"cannot write {'/'.join(key)}: {why}" for key, (_, why) in found]
 
     def add(self, key: Key, error: ApiError) -> None:

@@ -23,10 +23,10 @@ LEFT_SECONDS = 15
 
 
 def lease_of_group(base: LeaseName, group: str) -> LeaseName:
-    """Return the Lease that elects for `group` alone: `base`, a dash and the group, as far as that is a name.
+    """Return the Lease of a single group, which is named BASE-GROUP if that is a valid name.
 
-    Two groups never get the same Lease: a name that had to be shortened or changed ends in a digest of the group's
-    name.
+    Two groups never get the same Lease, because a name that had to be shortened or changed ends in a digest of the
+    group's name.
     """
     derived = f"{base.name}-{group}"
     if len(derived) <= LONGEST_NAME and re.fullmatch(LEASE_NAME, derived):

@@ -18,23 +18,24 @@ if TYPE_CHECKING:
 #: RFC 1123, as the API server checks names: of a namespace a label, of other objects a subdomain.
 LABEL = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 SUBDOMAIN = rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*"
-#: The name of a network device: the kernel takes 15 bytes without "/" and white space.
+#: The name of a network interface: the kernel takes 15 bytes without "/" and white space.
 INTERFACE_NAME = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}"
 #: The parts of a Lease's name may be longer than a label.
-LEASE_NAME, LONGEST_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*", 253
+LEASE_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
+LONGEST_NAME = 253
 
 #: The ConfigMap of `kubevip manifest --pool`. `plndr` and `kubevip` belong to the administrator.
 MANIFEST_POOLS = "kubevip-pools"
 
-#: The annotation of a Service in which the cloud provider notes the device of its pool. Users write another one.
+#: The annotation of a Service in which the cloud provider notes the interface of its pool. Users write another one.
 POOL_INTERFACE = "kubevip.io/pool-interface"
 
 
 def moved_with_pod(place: str) -> str:
-    """Return "NAMESPACE" or "NAMESPACE/NAME" as it is after a tool has moved the manifest to another namespace.
+    """Adjust "NAMESPACE" or "NAMESPACE/NAME" if a tool has moved the manifest to another namespace.
 
-    A tool like kustomize moves the objects, and leaves the text of the configuration alone. So a manifest tells its
-    Pods which namespace it was printed for, and which one they run in.
+    A tool such as kustomize moves the objects, but does not edit the text of the configuration. So a manifest tells its
+    Pods both the namespace that it was generated for and the namespace that they run in.
     """
     namespace, slash, name = place.partition("/")
     if namespace != os.environ.get("KUBEVIP_MANIFEST_NAMESPACE"):
@@ -88,7 +89,7 @@ def _check_config_maps(_: object, __: object, names: tuple[str, ...]) -> None:
 
 @frozen(kw_only=True)
 class ApiOptions:
-    """The way to the API server, as every Kubernetes plugin takes it."""
+    """How to reach the API server, as every Kubernetes plugin takes it."""
 
     kubeconfig: Path | None = None
     """A file of kubectl's format; default: the one that `--kubeconfig` or KUBECONFIG names, else the service account of
@@ -96,13 +97,14 @@ class ApiOptions:
     context: str | None = None
     """A context of the kubeconfig; default: its current one."""
     server: str | None = field(default=None, validator=_check_server)
-    """URL of the API, in the place of the kubeconfig's. An election never asks at the virtual IP that it is about."""
+    """The URL of the API server, overriding the kubeconfig. An election must not use the virtual IP that it decides
+    on."""
     tls_server_name: str | None = None
-    """The name that the API's certificate has to bear, where it is not the URL's."""
+    """The name that the API server's certificate must have, if it differs from the host in the URL."""
 
     @property
     def access(self) -> Access:
-        """The way to the API, for `open_api`."""
+        """How to reach the API server, for `open_api`."""
         from kubevip_k8s._access import Access
 
         return Access(
@@ -137,18 +139,18 @@ class PoolPlaces:
     namespace: str = field(default="kube-system", converter=moved_with_pod, validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
-    """The names of the ConfigMaps. All existing ones count; for a key that is in several, the first ConfigMap wins."""
+    """The names of the ConfigMaps. All that exist are read. If several have the same key, the first ConfigMap wins."""
     metallb: str | None = field(default=None, validator=_check_namespace)
-    """The namespace of MetalLB's objects, whose pools, advertisements and peers then count, too."""
+    """The namespace of MetalLB's objects, whose pools, advertisements and peers then apply too."""
 
 
 @frozen(kw_only=True)
 class PoolOptions(PoolPlaces, ApiOptions):
-    """The location of the address pools, and the way to the API."""
+    """The location of the address pools, and how to reach the API server."""
 
     @property
     def pool_keys(self) -> dict[str, object]:
-        """These settings and the way to the API, as in the section of another plugin that reads the pools."""
+        """These settings and how to reach the API server, as in the section of another plugin that reads the pools."""
         metallb = {} if self.metallb is None else {"metallb": self.metallb}
         return {"namespace": self.namespace, "configMaps": list(self.config_maps), **metallb, **self.access_keys}
 

@@ -43,7 +43,8 @@ def _arguments() -> argparse.Namespace:
 
 
 async def _run_fake(arguments: argparse.Namespace, directory: Path, host: str, port: int) -> None:
-    cluster, authority = FakeCluster(), Authority()
+    cluster = FakeCluster()
+    authority = Authority()
     cluster.bookmark_seconds = arguments.bookmark_seconds
     tls = None if arguments.plain else authority.server_context(directory, [host, *arguments.name])
     trusted = None if arguments.plain else authority.certificate

@@ -110,7 +110,7 @@ class FakeCluster:
         del self._users[token]
 
     def api(self, token: str | None = None) -> MemoryApi:
-        """Return an Api of the cluster, in memory; without a token it has all rights."""
+        """Return an Api of the cluster, in memory; without a token it has all permissions."""
         return MemoryApi(self, token or self.admin_token)
 
     # Faults
@@ -166,7 +166,8 @@ class FakeCluster:
 
         :raises Refusal: for the same reasons as any other request.
         """
-        target, user = target_of(request.path), self._user(request)
+        target = target_of(request.path)
+        user = self._user(request)
         self._authorize(user, self._attempt_of(request, target))
         query = request.query
         selection = Selection.of(target.kind.resource, target.namespace, _with_name(query, target.name))
@@ -285,7 +286,8 @@ class FakeCluster:
                 )
 
     def _listed(self, request: Request, target: Target) -> Document:
-        resource, query = target.kind.resource, request.query
+        resource = target.kind.resource
+        query = request.query
         is_exact = query.get("resourceVersionMatch") == "Exact"
         page = self.store.page(
             Selection.of(resource, target.namespace, query),

@@ -80,7 +80,8 @@ async def served(
 
 class _Connection:
     def __init__(self, cluster: FakeCluster, stream: ByteStream) -> None:
-        self._cluster, self._stream = cluster, stream
+        self._cluster = cluster
+        self._stream = stream
         self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=_LARGEST_HEAD)
 
     async def run(self) -> None:

@@ -27,9 +27,11 @@ from kubevip_k8s_testing._serving.certificates import Authority, write_kubeconfi
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
-START_SECONDS, STOP_SECONDS = 60.0, 10.0
+START_SECONDS = 60.0
+STOP_SECONDS = 10.0
 _POLL_SECONDS = 0.1
-_ANY, _LOOPBACK = "0.0.0.0", "127.0.0.1"
+_ANY = "0.0.0.0"
+_LOOPBACK = "127.0.0.1"
 _ADMIN_TOKEN = "admin-of-a-test"
 _LOG_CHARACTERS = 2000
 
@@ -87,7 +89,8 @@ def run_real_server(
     :raises FileNotFoundError: a program is not found.
     :raises RuntimeError: a program did not start; the message has the end of its log.
     """
-    etcd, server = find_program("etcd"), find_program("kube-apiserver")
+    etcd = find_program("etcd")
+    server = find_program("kube-apiserver")
     if etcd is None or server is None:
         raise FileNotFoundError(f"no {' and no '.join(missing_programs())}")
     port = port or free_port()
@@ -101,7 +104,8 @@ def run_real_server(
     (directory / "accounts.key").write_bytes(private)
     (directory / "tokens.csv").write_text(f'{_ADMIN_TOKEN},admin,admin,"system:masters"\n')
     context = ssl.create_default_context(cadata=authority.certificate.decode())
-    etcd_log, server_log = directory / "etcd.log", directory / "kube-apiserver.log"
+    etcd_log = directory / "etcd.log"
+    server_log = directory / "kube-apiserver.log"
     etcd_arguments = [
         *(str(etcd), f"--data-dir={directory / 'etcd'}", "--log-level=warn"),
         *(f"--listen-client-urls={store}", f"--advertise-client-urls={store}"),

@@ -23,7 +23,7 @@ class CloudProviderConfig(PoolOptions):
     entries: bool = True
     """Whether the addresses of each namespace are also listed in its ConfigMap `plndr`, for `mode: configmap`."""
     annotate: bool | None = None
-    """Whether a Service's addresses and device are also written into kube-vip's annotations, for a kube-vip that
+    """Whether a Service's addresses and interface are also written into kube-vip's annotations, for a kube-vip that
     announces them. Default: if this process has no source `k8s`, and while that source waits for kube-vip's Lease."""
 
     @property

@@ -41,19 +41,20 @@ class LeaseConfig(ApiOptions):
     namespace: str | None = None
     """With scope named: the only namespace whose Leases are watched; default: all."""
     may_patch: bool = True
-    """Whether the credentials may patch Leases. Without that right, the parent of a process that died updates them, and
-    other nodes do not learn of drained backends."""
+    """Whether the credentials may patch Leases. If not, the keeper releases the Leases of a crashed process with
+    updates, and other nodes do not learn of drained backends."""
     lease_duration: Duration = field(default=Duration(5.0))
-    """How long others wait after the last renewal they saw, in whole seconds. kube-vip's default: 15 s."""
+    """How long other nodes wait after the last renewal that they saw, in whole seconds. kube-vip's default: 15 s."""
     renew_deadline: Duration = field(default=Duration(3.0))
-    """How long the holder holds after it sent its last renewal; less than leaseDuration by the time that a withdrawal
-    takes. That renewal may be retryPeriod old when an API goes away. kube-vip's default: 10 s."""
+    """How long the holder keeps the addresses after it sent its last renewal. Leave enough time before leaseDuration to
+    withdraw them. When the API server fails, that renewal may already be retryPeriod old. kube-vip's default: 10 s."""
     retry_period: Duration = field(default=Duration(1.0))
     """How often the holder renews; at most renewDeadline / 1.2. kube-vip's default: 2 s."""
     control_plane: bool = False
-    """This is a node of the control plane: ask its own API server, at https://127.0.0.1:6443 under the name kubernetes,
-    whatever the kubeconfig says; without `kubeconfig` as the service account or, as soon as there is one, with
-    kubeadm's admin.conf (super-admin.conf while that is refused), k3s' or rke2's."""
+    """Whether this is a control-plane node. kubevip then connects to the local API server, at https://127.0.0.1:6443
+    under the name kubernetes, whatever the kubeconfig says. Without `kubeconfig` it logs in as the service account or,
+    as soon as the file exists, with kubeadm's admin.conf (super-admin.conf while admin.conf is refused), or the
+    kubeconfig of k3s or rke2."""
 
     def __attrs_post_init__(self) -> None:
         if not float(self.lease_duration).is_integer():

@@ -8,7 +8,7 @@ from anyio import current_time
 
 from kubevip import Finding
 from kubevip_election_k8s._config import LeaseConfig
-from kubevip_election_k8s._election.elector import RIGHTS
+from kubevip_election_k8s._election.elector import VERBS
 from kubevip_election_k8s._election.instance import open_configured_api
 from kubevip_election_k8s._lease.record import read_record
 from kubevip_k8s import LEASES, ApiError, Forbidden, NoAccess, NotFound, Unauthorized
@@ -19,7 +19,8 @@ ANSWER_SECONDS = 5.0
 
 async def examine(config: LeaseConfig) -> Sequence[Finding]:
     """Read the Lease once, as an elector does."""
-    lease, began = config.lease_name, current_time()
+    lease = config.lease_name
+    began = current_time()
     consequence = f"a holder gives up after {config.renew_deadline:g} s, and nobody takes over"
     try:
         async with open_configured_api(config) as api:
@@ -27,15 +28,16 @@ async def examine(config: LeaseConfig) -> Sequence[Finding]:
     except NotFound:
         return [Finding(fact=f"the API answers; Lease {lease} is not there yet, and the first holder makes it")]
     except NoAccess as error:
-        return [Finding(fact=str(error), consequence=consequence, remedy="mend that file, or name another kubeconfig")]
+        return [Finding(fact=str(error), consequence=consequence, remedy="fix that file, or name another kubeconfig")]
     except Unauthorized as error:
         remedy = "renew the token or certificate of the kubeconfig; is it that of this cluster?"
         return [Finding(fact=str(error), consequence=consequence, remedy=remedy)]
     except Forbidden as error:
-        remedy = f"grant {RIGHTS} for leases in namespace {lease.namespace}: kubevip manifest rbac"
+        remedy = f"grant {VERBS} for leases in namespace {lease.namespace}: kubevip manifest rbac"
         return [Finding(fact=str(error), consequence=consequence, remedy=remedy)]
     except ApiError as error:
         remedy = "see whether the API server runs, and name its own address, never the virtual IP"
         return [Finding(fact=str(error), consequence=consequence, remedy=remedy)]
-    took, holder = round(1000 * (current_time() - began)), read_record(found).holder_node or "nobody"
+    took = round(1000 * (current_time() - began))
+    holder = read_record(found).holder_node or "nobody"
     return [Finding(fact=f"the API answers within {took} ms; {holder} holds Lease {lease}")]

@@ -24,7 +24,7 @@ def describe_lease(config: LeaseConfig, outlook: Outlook) -> Description:
     one = "Lease" if config.scope is Scope.LEASE else "a Lease for each group, like"
     named = f"Leases {', '.join(config.leases) or 'of each Service'}"
     leases = named if config.scope is Scope.NAMED else f"{one} {config.lease}"
-    lines = (f"{leases} as {outlook.node_name}, {spans}; node lost {timing.longest_takeover_seconds:g} s",)
+    lines = (f"{leases} as {outlook.node_name}, {spans}; node lost {timing.max_failover_seconds:g} s",)
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():
         message = f"{config.kubeconfig} is not there"

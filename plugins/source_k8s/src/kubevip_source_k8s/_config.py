@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import converters, field, frozen, validators
 
-from kubevip import IPAddress, Port
+from kubevip import IPAddress, OutputFile, Port
 from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, PoolPlaces, moved_with_pod
 
 _NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
@@ -18,7 +18,7 @@ _NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
 #: The file in which Kubernetes gives a Pod the name of its namespace.
 NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 
-#: kube-vip's names, which its users have given rights to.
+#: The names that kube-vip uses. Its users have already granted permissions for these names.
 CONFIG_MAP = "plndr"
 SERVICES_LEASE = "kube-system/plndr-svcs-lock"
 NAMESPACE_LEASE = "plunder-lock"
@@ -42,7 +42,7 @@ class K8sGroupConfig(ApiOptions):
     secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)
     """NAMESPACE/NAME of the Secret with the key of the group, and the name of the node that founds it. The first node
     fills it."""
-    file: Path = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
+    file: OutputFile = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
     """The file that the election reads: its `groupFile`. The key is kept beside it."""
 
     @property
@@ -79,7 +79,7 @@ class EndpointsFrom(enum.Enum):
 
 
 class NodeState(enum.Enum):
-    """A state of a Node in which other nodes are to hold the addresses."""
+    """A state of a Node in which its addresses should move to other nodes."""
 
     CORDONED = "cordoned"
     EXCLUDED = "excluded"
@@ -108,7 +108,7 @@ def _check_interface(_: object, __: object, name: str) -> None:
 
 @frozen(kw_only=True)
 class PrefixLengths:
-    """The subnets of the addresses, which get a route where the device has no address in them."""
+    """The prefix lengths of the addresses. A subnet gets a route if the interface has no address in it."""
 
     ipv4: int = field(default=32, validator=[validators.ge(1), validators.le(32)])
     """The length of the prefix of IPv4 addresses."""
@@ -116,19 +116,19 @@ class PrefixLengths:
     """The length of the prefix of IPv6 addresses."""
 
     def length_for(self, address: IPAddress) -> int | None:
-        """Return the length for an address; None: it stands alone."""
+        """Return the prefix length for an address, or None for a host address (/32 or /128)."""
         length = self.ipv4 if address.version == 4 else self.ipv6
         return None if length == address.max_prefixlen else length
 
 
 @frozen(kw_only=True)
 class Share:
-    """Addresses that something else holds, such as the control plane's. Services may have other ports of them."""
+    """Addresses that something else holds, such as the control plane's. Services may use other ports on them."""
 
     addresses: tuple[IPAddress, ...] = ()
     """The addresses."""
     group: str | None = None
-    """A group of this configuration, whose addresses count, too."""
+    """A group of this configuration, whose addresses apply too."""
     reserved_ports: tuple[Port, ...] = (Port(6443),)
     """The TCP ports that no Service may have there."""
 
@@ -152,15 +152,15 @@ class K8sSourceConfig(ApiOptions):
     load_balancer_class: str = KUBE_VIP_CLASS
     """The `loadBalancerClass` of Services that are meant for this source."""
     only_class: bool = False
-    """Whether Services without a class are left alone; else they are served, too."""
+    """Whether Services without a `loadBalancerClass` are ignored. By default they are served too."""
     addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks whose addresses may be asked for; default: all. A user who may write Services can take any of them."""
     only_allocated: bool = False
-    """Whether only addresses count that the agent `cloud-provider` gave, and none that users wrote into a Service."""
+    """Whether Services get only addresses from the agent `cloud-provider`, and none that users wrote into them."""
     pools: PoolPlaces | None = None
     """Where the pools are, as for the agent `cloud-provider`. Named pools then say which nodes announce, and how."""
     interface: str = field(default="auto", validator=_check_interface)
-    """Device of the addresses where a Service names none; auto: the one whose subnet holds the address."""
+    """The interface for addresses whose Service names none. auto: the interface whose subnet contains the address."""
     prefix_lengths: PrefixLengths = PrefixLengths()
     """The subnets of the addresses, for a network in which the nodes have no address of their own."""
     share: Share | None = None
@@ -168,33 +168,34 @@ class K8sSourceConfig(ApiOptions):
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
     bgp: Mapping[str, object] | None = field(default=None, repr=False)
-    """The section of the announcer `bgp`, in the place of `announcers.bgp`. The source adds the Node's labels to it."""
+    """The section of the announcer `bgp`, instead of `announcers.bgp`. The source adds the Node's labels to it."""
     peer_annotations: str | None = None
     """The prefix of the Node's annotations that name further peers, as kube-vip reads them."""
     group: str | None = None
     """The group of the configuration that holds the addresses. Default: one of the source's own, "services"."""
     election: str | None = None
-    """The election of `group`, and of the group that each Service of the policy Local has. Default: a Lease of the
-    source's own; with `group`, the election that the group has."""
+    """The election for `group`, and for the groups of Services with externalTrafficPolicy Local. Default: the source's
+    own Lease or, with `group`, the election of that group."""
     lease: str | None = field(default=None, converter=converters.optional(moved_with_pod), validator=_check_lease)
     """NAMESPACE/NAME of the source's own Lease. Default: kube-system/plndr-svcs-lock for services,
     NAMESPACE/plunder-lock for configmap."""
     lease_per_service: bool = False
     """Whether each Service has the Lease that kube-vip gives it; `election` then names one with `scope: named`."""
     follow_local_pods: bool = True
-    """Whether the address of a Service of the policy Local goes to a node with one of its Pods. Switch it off where
-    `election` has one holder for all groups: that node then holds the address, and warns while it has no such Pod."""
+    """Whether the address of a Service with externalTrafficPolicy Local moves to a node with one of its Pods. Turn this
+    off if `election` has one holder for all groups. That node then holds the address, and warns while it has none of
+    the Pods."""
     spread: bool = False
     """Whether the addresses are spread over the nodes; else one node holds all. `election` has to name a raft."""
     former_lease: str | None = field(
         default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
     )
-    """NAMESPACE/NAME of the Lease by which other Pods held the addresses before `election` or `group` did. Nothing is
-    held here while one of them has it; when it is free, these nodes keep it for as long as one of them runs. With
-    MetalLB's pools they only wait for Pods of kubevip, and leave the Lease to a kube-vip beside them."""
+    """NAMESPACE/NAME of the Lease that decided the holder before `election` or `group` did. This node holds nothing
+    while an old Pod holds that Lease. Once it is free, the new nodes keep it for as long as one of them runs. With
+    MetalLB's pools they only wait for Pods of kubevip, and leave the Lease to a kube-vip that runs beside them."""
     former_local_leases: bool = False
-    """Whether Services of the policy Local had Leases of their own, named after `formerLease`. This needs rights to all
-    Leases of the namespace."""
+    """Whether Services with externalTrafficPolicy Local had their own Leases, named after `formerLease`. This needs
+    permissions for all Leases of the namespace."""
     drain_when: tuple[NodeState, ...] = ()
     """In these states this node gives its addresses to other nodes. cordoned: by `kubectl cordon` or
     `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""
@@ -212,7 +213,7 @@ class K8sSourceConfig(ApiOptions):
     egress: bool = False
     """Whether the Pods of a Service with the annotation kube-vip.io/egress leave the cluster from its address."""
     cluster_networks: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks that egress leaves alone, beside those of the Nodes' Pods."""
+    """Networks that egress does not translate, in addition to the Pod networks of the Nodes."""
     only_service_ports: bool = False
     """Whether traffic to an address is dropped unless it is for a port of its Services."""
     reset_unknown: bool = False
@@ -242,7 +243,7 @@ class K8sSourceConfig(ApiOptions):
         if self.former_local_leases and self.former_lease is None:
             raise ValueError("formerLocalLeases: also set formerLease")
         if self.drain_when and (self.group is not None or self.mode is Mode.CONFIG_MAP):
-            raise ValueError("drainWhen: use it with mode services, and with election in the place of group")
+            raise ValueError("drainWhen: use it with mode services, and with election instead of group")
         if not self.last_resort and not self.drain_when:
             raise ValueError("lastResort: also set drainWhen, which names the nodes that are to hold nothing")
         if self.bgp is not None and (self.mode is Mode.CONFIG_MAP or "bgp" not in self.announce):

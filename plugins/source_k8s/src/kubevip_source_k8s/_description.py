@@ -10,7 +10,7 @@ from kubevip import Description, Desired, Finding, LoadBalancer, Place, Problem,
 from kubevip_k8s import SERVICES, ApiError
 from kubevip_source_k8s._config import Mode
 from kubevip_source_k8s._objects.peers import make_announcer
-from kubevip_source_k8s._objects.terms import PLACES, terms_of
+from kubevip_source_k8s._objects.settings import PLACES, make_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api
     from kubevip_source_k8s._config import K8sSourceConfig
 
-#: The device on which kube-proxy has the address of every Service, in its mode "ipvs".
+#: The interface on which kube-proxy has the address of every Service, in its mode "ipvs".
 IPVS_DEVICE = "kube-ipvs0"
 
 #: With `strictARP` kube-proxy sets this to 1.
@@ -45,13 +45,13 @@ def describe(config: K8sSourceConfig) -> Description:
     return Description(lines=tuple(_lines(config)), problems=tuple(problems))
 
 
-def foresee(config: K8sSourceConfig) -> Desired:
-    """Return a sample address, with a listener where kubevip balances, that stands for all objects to be read."""
-    terms = terms_of(config, node="")
+def make_sample_state(config: K8sSourceConfig) -> Desired:
+    """Return a desired state with one sample address, so that the core can validate it without reading the cluster."""
+    settings = make_settings(config, node="")
     vip = VirtualIP(
         name="of everything that is read",
         address=ip_address("192.0.0.8"),  # RFC 7600: the dummy address, which no file has
-        group=terms.group,
+        group=settings.group,
         interface=config.interface,
         announcers=config.announce,
         places=PLACES,
@@ -60,8 +60,10 @@ def foresee(config: K8sSourceConfig) -> Desired:
         name=vip.name, protocol="tcp", proxy=config.proxy or "tcp", port=1, bind_to=(vip.name,), places=PLACES
     )
     return Desired(
-        instances=terms.instances if config.bgp is None else (*terms.instances, make_announcer(config, {}, {})[0]),
-        groups=terms.groups,
+        instances=settings.instances
+        if config.bgp is None
+        else (*settings.instances, make_announcer(config, {}, {})[0]),
+        groups=settings.groups,
         vips=(vip,),
         load_balancers=(listener,) if config.balances else (),
     )
@@ -85,9 +87,9 @@ def _lines(config: K8sSourceConfig) -> Iterator[str]:
     yield f"held by {holder}; announced by {' and '.join(config.announce)}; balanced by {who}"
 
 
-def _judge_ipvs() -> Finding:
-    """Judge whether kube-proxy keeps this node from answering ARP for the addresses on its device."""
-    if ARP_IGNORE.read_text().strip() in ("1", "2", "8"):  # ip-sysctl.rst: no answer for another device's address
+def _check_ipvs() -> Finding:
+    """Check whether kube-proxy stops this node from answering ARP for the addresses on kube-ipvs0."""
+    if ARP_IGNORE.read_text().strip() in ("1", "2", "8"):  # ip-sysctl.rst: no answer for another interface's address
         return Finding(fact="kube-proxy runs in the mode ipvs, with strictARP")
     return Finding(
         fact="kube-proxy runs in the mode ipvs, without strictARP",
@@ -97,10 +99,10 @@ def _judge_ipvs() -> Finding:
 
 
 async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
-    """Read one Service, and look for the device of kube-proxy's mode "ipvs"."""
+    """Read one Service, and look for the interface of kube-proxy's mode "ipvs"."""
     findings: list[Finding] = []
     if outlook.machine.interface(IPVS_DEVICE) is not None:
-        findings.append(_judge_ipvs())
+        findings.append(_check_ipvs())
     try:
         await api.request("GET", SERVICES.path(), query={"limit": "1"}, timeout_seconds=ANSWER_SECONDS)
     except ApiError as error:

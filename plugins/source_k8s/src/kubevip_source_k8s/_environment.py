@@ -33,10 +33,11 @@ OF_A_FILE = (
 
 
 def from_environment(environment: Mapping[str, str]) -> Section | None:
-    """Return the section that the variables stand for where there is no configuration file; None: none is set.
+    """Build the source's section from environment variables, or return None if none is set.
 
-    `vip_interface`, `vip_configmap` and `vip_arp` are those of kube-vip's service Pods. Without any of them KUBECONFIG
-    stands for the Services of its cluster. kubevip balances these if `--plugins` names its proxy, else kube-proxy does.
+    `vip_interface`, `vip_configmap` and `vip_arp` are the variables of kube-vip's service Pods. If none of them is set,
+    KUBECONFIG selects the Services of its cluster. kubevip balances those Services if `--plugins` names its TCP proxy.
+    Otherwise kube-proxy balances them.
 
     :raises ConfigError: when a variable is invalid, or needs a configuration file.
     """
@@ -79,5 +80,5 @@ def _problem(name: str, message: str) -> Problem:
 
 
 def is_in_daemon_set() -> bool:
-    """Return whether this process runs in a Pod of the manifest, which a kubelet starts only if the API is there."""
+    """Return whether this process runs in a Pod of the manifest. A kubelet needs the API server to start such a Pod."""
     return "KUBEVIP_MANIFEST_NAMESPACE" in os.environ

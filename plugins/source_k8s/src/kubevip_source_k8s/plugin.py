@@ -21,18 +21,18 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
     """Open a connection to the API; no request is sent before the source runs."""
     from kubevip_k8s import open_api
     from kubevip_source_k8s._cluster.config_map_source import ConfigMapSource
-    from kubevip_source_k8s._cluster.memory import MEMORY_FILE, Memory
+    from kubevip_source_k8s._cluster.disk_cache import CACHE_FILE, DiskCache
     from kubevip_source_k8s._cluster.services_source import ServicesSource
 
     async with open_api(config.access) as api:
         if config.mode is Mode.SERVICES:
-            memory = Memory(host.state_dir / MEMORY_FILE, api)
+            disk_cache = DiskCache(host.state_dir / CACHE_FILE, api)
             yield ServicesSource(
                 api,
                 config,
                 node=host.node_name,
                 rng=host.rng,
-                memory=memory,
+                disk_cache=disk_cache,
                 machine=host.machine,
                 why_nobody_leads=host.why_nobody_leads,
             )
@@ -56,11 +56,11 @@ async def examine_k8s(config: K8sSourceConfig, outlook: Outlook) -> Sequence[Fin
         return await examine(api, outlook)
 
 
-def foresee_k8s(config: K8sSourceConfig) -> Desired:
+def forecast_k8s(config: K8sSourceConfig) -> Desired:
     """Return the instances and groups that all objects to be read will have in common."""
-    from kubevip_source_k8s._description import foresee
+    from kubevip_source_k8s._description import make_sample_state
 
-    return foresee(config)
+    return make_sample_state(config)
 
 
 K8S = Provider(
@@ -72,7 +72,7 @@ K8S = Provider(
     examine=examine_k8s,
     default=from_environment,
     variables={"--kubeconfig": "KUBECONFIG"},
-    foresee=foresee_k8s,
+    foresee=forecast_k8s,
 )
 
 

@@ -23,17 +23,18 @@ if TYPE_CHECKING:
     from kubevip_k8s.options import PoolPlaces
     from kubevip_k8s.pools import Pools
 
-#: MetalLB's objects that are applied together count together: a new pool is not seen without its advertisement.
+#: Changes of MetalLB's objects are batched for this long, so that a new pool is not seen without its advertisement.
 GATHER_SECONDS = 0.3
 #: Longer texts of YAML are read in a thread, so that no heartbeat waits.
 _SHORT_TEXT = 2000
 
 
 class PoolMaps:
-    """Follows the ConfigMaps and MetalLB objects that `options` names.
+    """Watches the ConfigMaps and MetalLB objects that `options` names.
 
-    Released manifests grant no right to `kubevip-pools`. Beside other ConfigMaps it counts as absent while it is
-    forbidden. So do MetalLB's ConfigMaps and Secrets: a tool that moves a manifest moves the rights to them away.
+    Some released manifests grant no permission to read `kubevip-pools`. If other ConfigMaps are configured too, a
+    forbidden `kubevip-pools` is treated as absent. So are MetalLB's ConfigMaps and Secrets, because a tool that moves a
+    manifest to another namespace also moves the permissions.
 
     :param recall: returns the saved copy of a collection by its path, for a start without the API.
     """
@@ -80,7 +81,8 @@ class PoolMaps:
                 follow(SECRETS, options.metallb, field_selector="type=kubernetes.io/basic-auth", is_optional=True),
             ]
         self._namespaces = follow(NAMESPACES, None)
-        self._changed, self._last_valid = Event(), LastValid()
+        self._changed = Event()
+        self._last_valid = LastValid()
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:

@@ -34,9 +34,9 @@ class ChangeKind(enum.Enum):
 
 @frozen(kw_only=True)
 class Change(Generic[KeptT]):
-    """One object that changed: as it is now (when it was deleted: as it was last seen), and as it was before.
+    """A change of one object. Both `object` and `old` are results of the reflector's `keep`.
 
-    Of either there is what `keep` made of it.
+    `object` is the new state, or the last known state of a deleted object. `old` is the previous state.
     """
 
     kind: ChangeKind
@@ -62,13 +62,16 @@ class Reflection(Generic[KeptT]):
     def restore(self, version: str, objects: Mapping[Key, KeptT]) -> list[Change[KeptT]]:
         """Begin with a saved copy, as it was at `version`; return the changes from an empty copy."""
         assert not self.objects
-        self.version, self.objects = version, dict(objects)
+        self.version = version
+        self.objects = dict(objects)
         self._versions = dict.fromkeys(self.objects, "")  # a list, should one be needed, reports all of them
         return [Change(kind=ChangeKind.ADDED, key=key, object=kept) for key, kept in self.objects.items()]
 
     def begin_list(self) -> None:
         """Forget a list that was begun; the current copy stays until the next one is whole."""
-        self.version, self._listed, self._listed_versions = None, {}, {}
+        self.version = None
+        self._listed = {}
+        self._listed_versions = {}
 
     def add_item(self, item: object) -> None:
         """Add one object of a list.
@@ -77,7 +80,8 @@ class Reflection(Generic[KeptT]):
         """
         found = _object(item)
         key = key_of(found)
-        self._listed[key], self._listed_versions[key] = self._keep(found), fields.version_of(found)
+        self._listed[key] = self._keep(found)
+        self._listed_versions[key] = fields.version_of(found)
 
     def end_page(self, page: JsonObject) -> str | None:
         """Read a page's metadata; return the token of the next page, None when this was the last.
@@ -93,8 +97,9 @@ class Reflection(Generic[KeptT]):
         return None
 
     def is_ahead_of(self, page: JsonObject) -> bool:
-        """Return whether a page of a newer list is of an older version than the copy: the server has gone back."""
-        now, then = fields.version_of(page), self.version or ""
+        """Return whether a fresh page has an older version than the copy, as after a restore from a backup."""
+        now = fields.version_of(page)
+        then = self.version or ""
         return now.isdecimal() and then.isdecimal() and int(now) < int(then)
 
     def end_list(self) -> list[Change[KeptT]]:
@@ -109,8 +114,10 @@ class Reflection(Generic[KeptT]):
                 changes.append(Change(kind=ChangeKind.ADDED, key=key, object=new))
             elif self._versions[key] != self._listed_versions[key]:
                 changes.append(Change(kind=ChangeKind.MODIFIED, key=key, object=new, old=self.objects[key]))
-        self.objects, self._listed = self._listed, {}
-        self._versions, self._listed_versions = self._listed_versions, {}
+        self.objects = self._listed
+        self._listed = {}
+        self._versions = self._listed_versions
+        self._listed_versions = {}
         return changes
 
     def apply_event(self, event: JsonObject) -> Change[KeptT] | None:
@@ -120,7 +127,8 @@ class Reflection(Generic[KeptT]):
         :raises ApiError: the server reports an error of the watch.
         :raises BadAnswer: the event is malformed.
         """
-        kind, found = event.get("type"), event.get("object")
+        kind = event.get("type")
+        found = event.get("object")
         if kind == "ERROR":
             raise error_of_event(found)
         new = _object(found)
@@ -138,7 +146,8 @@ class Reflection(Generic[KeptT]):
         if kind not in ("ADDED", "MODIFIED"):
             raise BadAnswer(f"a watch sent an event of the type {kind!r}")
         self.version = self._versions[key] = version
-        is_new, old = key not in self.objects, self.objects.get(key)
+        is_new = key not in self.objects
+        old = self.objects.get(key)
         self.objects[key] = kept = self._keep(new)
         return Change(kind=ChangeKind.ADDED if is_new else ChangeKind.MODIFIED, key=key, object=kept, old=old)
 

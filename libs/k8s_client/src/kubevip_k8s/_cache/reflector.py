@@ -36,40 +36,43 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.k8s")
 
 PAGE_OBJECTS = 500
-#: A page that is too large or too slow is asked for again with a part of its objects. Each good page doubles the next.
+#: If a page is too large or too slow, the page size is divided by this number. Each successful page doubles the size.
 PAGE_SHRINKS = 8
 LIST_SECONDS = 30.0
-#: The server sends a bookmark about once a minute, but none of a kind of which nothing has changed since it started. So
-#: longer silence may or may not be a dead connection: the watch is opened again to find out.
+#: The server sends a bookmark about once a minute, except for a kind that has not changed since the server started. So
+#: a longer silence may or may not mean a dead connection, and the watch is reopened to find out.
 IDLE_SECONDS = 75.0
-#: A watch is asked to end after this time up to twice as long, so that watches of many nodes do not begin together.
+#: Each watch asks for a random timeout between this value and twice this value, so that nodes do not reconnect
+#: together.
 WATCH_SECONDS = 300.0
 #: The first and the longest pause after a failure, each jittered to between half of it and the whole.
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 30.0
+FIRST_PAUSE_SECONDS = 0.2
+LONGEST_PAUSE_SECONDS = 30.0
 #: When a server answers again, waiting reflectors go on within this time, each at another moment.
 RECOVERY_SECONDS = 1.0
-#: A watch that ended in good order before this time counts as a failure, or it would be opened hundreds of times a
-#: second where a proxy closes it at once.
+#: A watch that ends normally in less time than this is treated as a failure. Otherwise a proxy that closes watches at
+#: once would cause hundreds of requests a second.
 SHORTEST_WATCH_SECONDS = 1.0
-#: So many changes of a list are reported in one go, about 2 ms of work for the receiver; then other tasks run.
+#: This many changes of a list are reported in one go, about 2 ms of work for the receiver; then other tasks run.
 SLICE_CHANGES = 25
 #: With a saved copy at hand, the server has this long to give a newer one.
 RECALL_SECONDS = 3.0
-#: So many answers 429 in a row are no problem: a sound server sends them while it fills its cache of a collection.
+#: This many consecutive 429 responses are not a problem, because a healthy server sends them while it fills its cache.
 USUAL_DEFERRALS = 3
 
 
 class Reflector(Generic[KeptT]):
-    """A copy of the objects of `resource` in one namespace, or in all, that match the selectors.
+    """A local copy of the objects of `resource` that match the selectors, like client-go's Reflector.
 
-    `objects` is the copy; `synced` becomes true when it was first whole and reported; `problem` says why it
-    may be old now, "" when it is followed. Objects are never changed, only replaced.
+    `objects` is the copy. `synced` becomes true once the first complete copy has been reported. `problem` says why the
+    copy may be out of date, and is "" while the watch works. Objects are replaced, never modified.
 
-    :param keep: returns the fields to keep of an object; the rest is dropped at once. It must be pure.
-    :param recall: returns a saved copy, with its version, or None. It is used when the server gives no list at the
-        start; the changes since then are reported when it does.
-    :param is_optional: a collection that is forbidden from the start counts as empty, and is no problem.
-    :param is_custom: so does a collection whose definition is not installed.
+    :param namespace: None means all namespaces.
+    :param keep: returns the fields of an object to keep; the rest is dropped at once. It must be a pure function.
+    :param recall: returns a saved copy and its version, or None. The copy is used if the first list fails. Changes
+        since that version are reported when the server responds.
+    :param is_optional: a collection that is forbidden from the start is treated as empty, without a problem.
+    :param is_custom: a custom resource whose definition is not installed is treated as empty, without a problem.
     """
 
     def __init__(
@@ -92,7 +95,9 @@ class Reflector(Generic[KeptT]):
         """The reason why the server refuses the collection to these credentials, or has none; else ""."""
         self.requests = 0
         """How many lists (pages) and watches were asked for."""
-        self._api, self._rng, self._recall = api, rng, recall
+        self._api = api
+        self._rng = rng
+        self._recall = recall
         self._path = resource.path(namespace)
         selectors = {"fieldSelector": field_selector, "labelSelector": label_selector}
         self._selectors = {key: text for key, text in selectors.items() if text}
@@ -101,7 +106,8 @@ class Reflector(Generic[KeptT]):
         self._woken_at = -math.inf
         self._has_been_away = False
         self._deferrals = 0
-        self._is_optional, self._is_custom = is_optional, is_custom
+        self._is_optional = is_optional
+        self._is_custom = is_custom
         self._page_objects = PAGE_OBJECTS
 
     @property
@@ -126,7 +132,8 @@ class Reflector(Generic[KeptT]):
         with each change that a watch brings; `objects` has the change already.
         """
         while True:
-            began, is_outage = current_time(), False
+            began = current_time()
+            is_outage = False
             try:
                 if self._reflection.version is None:
                     await self._list(on_changes)
@@ -241,10 +248,10 @@ class Reflector(Generic[KeptT]):
                 log.debug("%s: watching again: %s", self._path, error)
 
     async def _check_version(self) -> None:
-        """Check that the server still has the version that the watch begins at.
+        """Check that the server still has the version that the watch starts from.
 
-        The server was away, perhaps to be restored from a backup. Then its versions have gone back, and it would send
-        nothing until they have risen to ours again, which may take days.
+        During an outage the server may have been restored from a backup. Its versions are then lower than ours, and the
+        watch would send nothing until they catch up, which may take days.
 
         :raises Gone: the server no longer has the version.
         """
@@ -277,7 +284,8 @@ class Reflector(Generic[KeptT]):
         self._backoff.reset()
 
     def _note_answer(self) -> None:
-        self.problem, self._deferrals = "", 0
+        self.problem = ""
+        self._deferrals = 0
         if self.refusal.value:
             self.refusal.set("")
 

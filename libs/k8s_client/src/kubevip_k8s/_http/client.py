@@ -25,11 +25,13 @@ if TYPE_CHECKING:
 
     from kubevip_k8s._access import Access, Credentials
 
-#: Each has room for the largest object. The server takes requests of 3 MiB (etcd by default 1.5 MiB), and its JSON
-#: writes a character such as "<" as six bytes. A page of a list that is longer is asked for again in parts.
-MOST_ANSWER_BYTES, MOST_EVENT_BYTES, MOST_REFUSAL_BYTES = 24 * 2**20, 24 * 2**20, 2**20
+#: These limits fit the largest object. The server accepts requests of 3 MiB (etcd by default 1.5 MiB), and its JSON
+#: encodes a character such as "<" in six bytes. A larger page of a list is requested again in smaller pages.
+MAX_ANSWER_BYTES = 24 * 2**20
+MAX_EVENT_BYTES = 24 * 2**20
+MAX_REFUSAL_BYTES = 2**20
 _CHUNK_BYTES = 2**16
-#: A server accepts a watch at once if it can; it may have to wait for a list that the server makes of etcd first.
+#: The timeout for opening a watch. The server may first have to read a list from etcd.
 ACCEPT_SECONDS = 30.0
 
 
@@ -42,7 +44,8 @@ async def open_api(access: Access) -> AsyncGenerator[HttpApi]:
     block has ended, so a clean-up may send requests after a cancellation.
     """
     failure: Exception | None = None
-    sessions, following = Sessions(access), CancelScope(shield=True)
+    sessions = Sessions(access)
+    following = CancelScope(shield=True)
 
     async def follow() -> None:
         with following:
@@ -94,7 +97,7 @@ class HttpApi:
         try:
             with fail_after(timeout_seconds):
                 async with self._send_request(method, path, query, data, content_type) as response:
-                    text = await _read_whole(what, response, MOST_ANSWER_BYTES)
+                    text = await _read_whole(what, response, MAX_ANSWER_BYTES)
                     return _decoded(what, text) if each is None else await _decode_items(what, text, each)
         except TimeoutError:
             self._sessions.record_outcome(is_answered=False)
@@ -164,7 +167,7 @@ class HttpApi:
     async def _refuse(self, what: str, response: aiohttp.ClientResponse) -> None:
         """Raise the error for the answer's status."""
         try:
-            text = await _read_whole(what, response, MOST_REFUSAL_BYTES)
+            text = await _read_whole(what, response, MAX_REFUSAL_BYTES)
         except TooLarge:  # the refusal of a large object may quote it
             text = b""
         try:
@@ -181,8 +184,10 @@ class _Events:
     """The events of a watch."""
 
     def __init__(self, what: str, response: aiohttp.ClientResponse, idle_seconds: float) -> None:
-        self._what, self._response, self._idle_seconds = what, response, idle_seconds
-        self._lines = Lines(MOST_EVENT_BYTES)
+        self._what = what
+        self._response = response
+        self._idle_seconds = idle_seconds
+        self._lines = Lines(MAX_EVENT_BYTES)
         self._ready: list[bytes] = []
 
     def __aiter__(self) -> AsyncIterator[JsonObject]:
@@ -224,14 +229,14 @@ def _translated(what: str, credentials: Credentials | None = None) -> Generator[
         raise Unreachable(f"{what}: {redact(text)}") from error
 
 
-async def _read_whole(what: str, response: aiohttp.ClientResponse, most_bytes: int) -> bytes:
+async def _read_whole(what: str, response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
     parts: list[bytes] = []
     size = 0
     with _translated(what):
         async for part in response.content.iter_chunked(_CHUNK_BYTES):
             size += len(part)
-            if size > most_bytes:
-                raise TooLarge(f"{what}: the answer has more than {most_bytes} bytes")
+            if size > max_bytes:
+                raise TooLarge(f"{what}: the answer has more than {max_bytes} bytes")
             parts.append(part)
     return b"".join(parts)
 
@@ -260,10 +265,10 @@ def _seconds(text: str | None) -> float | None:
 
 
 class Lines:
-    """Bytes in, whole lines out; a line may not be longer than `most_bytes`."""
+    """Bytes in, whole lines out; a line may not be longer than `max_bytes`."""
 
-    def __init__(self, most_bytes: int) -> None:
-        self._most_bytes = most_bytes
+    def __init__(self, max_bytes: int) -> None:
+        self._most_bytes = max_bytes
         self._parts: list[bytes] = []
         self._size = 0
 
@@ -278,7 +283,8 @@ class Lines:
             self._add_piece(piece)
             if line := b"".join(self._parts).strip():
                 lines.append(line)
-            self._parts, self._size = [], 0
+            self._parts = []
+            self._size = 0
         self._add_piece(rest)
         return lines
 

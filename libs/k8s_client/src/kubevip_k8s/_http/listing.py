@@ -1,6 +1,6 @@
-"""Decodes a list object by object, so that its objects are never all in memory at once, and other tasks run.
+"""Decodes a list one object at a time, so that other tasks can run and the objects are never all in memory.
 
-Sans-IO. The JSON library decodes a text without a pause: 500 objects of 5 KB take 30 ms.
+No I/O. The JSON library cannot pause while it decodes: 500 objects of 5 KB would block the event loop for 30 ms.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kubevip_k8s._errors import BadAnswer
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-#: Decoding so much text, and taking over the objects in it, takes about a millisecond. One object is the least.
+#: Decoding and processing this much text takes about a millisecond. A slice has at least one object.
 SLICE_CHARACTERS = 2**15
 
 _SPACE = re.compile(r"[ \t\n\r]*")

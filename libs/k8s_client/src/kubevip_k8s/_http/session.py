@@ -28,24 +28,27 @@ logger = logging.getLogger("kubevip.k8s")
 
 CONNECT_SECONDS = 5.0
 #: The interval at which the files are checked, and the pause after a failed reading.
-POLL_SECONDS, RETRY_SECONDS = 5.0, 1.0
+POLL_SECONDS = 5.0
+RETRY_SECONDS = 1.0
 #: Without a change of files credentials are read again after this time.
 STALE_SECONDS = 300.0
 
 
 class Reachability:
-    """Whether one server answers; shared within this process, so that all parts go on as soon as an outage is over.
+    """Whether one server responds. Shared within the process, so that all clients resume as soon as an outage ends.
 
-    Each part of kubevip has a connection of its own, and pauses of its own after a failure. An election's are short; a
-    reflector may wait for half a minute, and goes on as soon as the election was answered. Event-loop thread only.
+    Each part of kubevip has its own connection and its own backoff. An election retries quickly. A reflector may wait
+    for half a minute, but resumes as soon as the election gets a response. Use it only on the event loop's thread.
     """
 
     def __init__(self) -> None:
-        self._answers, self._recovered = True, Event()
+        self._answers = True
+        self._recovered = Event()
 
     def record_outcome(self, *, is_answered: bool) -> None:
         """Record whether the server answered a request; any status below 500 counts as an answer."""
-        has_recovered, self._answers = is_answered and not self._answers, is_answered
+        has_recovered = is_answered and not self._answers
+        self._answers = is_answered
         if has_recovered:
             self._recovered.set()
             self._recovered = Event()
@@ -88,7 +91,7 @@ class Session:
         if self._is_replaced and not self._users:
             with move_on_after(1.0, shield=True):
                 await self.http.close()
-                for _ in range(3):  # asyncio closes the sockets of aborted connections in the turns that follow
+                for _ in range(3):  # asyncio closes the sockets of aborted connections in later loop iterations
                     await checkpoint()
 
 
@@ -99,7 +102,8 @@ class Sessions:
         self._access = access
         self._session: Session | None = None
         self._error: NoAccess | None = None
-        self._has_looked, self._is_refused = Event(), Event()
+        self._first_read_done = Event()
+        self._is_refused = Event()
         self._read_at = -STALE_SECONDS
         self._renew_at: datetime | None = None
 
@@ -108,7 +112,7 @@ class Sessions:
 
         :raises NoAccess: the credentials could not be read. `follow` tries again.
         """
-        await self._has_looked.wait()
+        await self._first_read_done.wait()
         if self._session is None:
             assert self._error is not None
             raise NoAccess(*self._error.args)
@@ -140,7 +144,7 @@ class Sessions:
         try:
             while True:
                 await self._read()
-                self._has_looked.set()
+                self._first_read_done.set()
                 await self._wait_until_due()
         finally:
             if self._session is not None:
@@ -148,7 +152,8 @@ class Sessions:
                     await self._session.replace()
 
     async def _read(self) -> None:
-        before, refused = self._session, None
+        before = self._session
+        refused = None
         if before is not None and self._is_refused.is_set():
             refused = before.credentials.authorization or ""
         self._is_refused = Event()
@@ -161,7 +166,9 @@ class Sessions:
                 logger.log(logging.DEBUG if is_quiet else logging.WARNING, "no access to Kubernetes: %s%s", error, kept)
             self._error = error
             return
-        self._error, self._read_at, self._renew_at = None, current_time(), credentials.renew_at
+        self._error = None
+        self._read_at = current_time()
+        self._renew_at = credentials.renew_at
         if before is not None and before.credentials == credentials:
             return
         reachability = _reachabilities.setdefault(credentials.server, Reachability())

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.k8s")
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-_HOST, _PORT = "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"
+_HOST = "KUBERNETES_SERVICE_HOST"
+_PORT = "KUBERNETES_SERVICE_PORT"
 
 _NO_TOKEN = "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig` or --kubeconfig"
 _NO_POD = f"this is no Pod ({_HOST} or {_PORT} is not set)"
@@ -103,10 +104,12 @@ def _warn_of_plain_http(server: str) -> None:
 
 def _of_service_account(access: Access) -> Credentials:
     """Read the service account that Kubernetes mounts into a Pod."""
-    host, port = os.environ.get(_HOST, ""), os.environ.get(_PORT, "")
+    host = os.environ.get(_HOST, "")
+    port = os.environ.get(_PORT, "")
     if not host or not port:
         raise ValueError(_NO_POD if access.is_optional else f"{_NO_POD}: {_NO_POD_REMEDY}")
-    token, authority = SERVICE_ACCOUNT / "token", SERVICE_ACCOUNT / "ca.crt"
+    token = SERVICE_ACCOUNT / "token"
+    authority = SERVICE_ACCOUNT / "ca.crt"
     server = access.server or f"https://{f'[{host}]' if ':' in host else host}:{port}"
     return Credentials(
         server=server.rstrip("/"),

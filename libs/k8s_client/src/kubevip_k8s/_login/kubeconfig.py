@@ -1,7 +1,7 @@
-"""Gives the login of a kubeconfig: starts `loader` in a child process when that is due, and shares its result.
+"""Reads the login from a kubeconfig, by running `loader` in a child process, and caches the result.
 
-The child takes about a second, so it runs only when a kubeconfig has changed, or a token of a command or an
-`auth-provider` runs out or is refused. Renewed tokens stay in memory; a kubeconfig is never written to.
+The child takes about a second. So it runs only when a kubeconfig has changed, or when a token from a command or an
+`auth-provider` expires or is refused. Renewed tokens stay in memory; kubevip never writes to a kubeconfig.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ if TYPE_CHECKING:
 
 #: A command that gives tokens may ask a cloud for them.
 LOADER_SECONDS = 45.0
-#: A token is used for this part of its life. One without a known end is used for `_UNKNOWN_LIFE`: among the big clouds
-#: the shortest life is 14 minutes.
-_USED_PART, _UNKNOWN_LIFE = 0.8, timedelta(minutes=5)
-#: The least time between two children for unchanged files, also when this machine's clock is wrong.
+#: A token is used for this fraction of its lifetime. A token without a known expiry is used for `_UNKNOWN_LIFE`,
+#: because the shortest lifetime among the large clouds is 14 minutes.
+_USED_PART = 0.8
+_UNKNOWN_LIFE = timedelta(minutes=5)
+#: The minimum time between two children for unchanged files, also when this machine's clock is wrong.
 SHORTEST_USE = timedelta(seconds=10)
 
 disk = CapacityLimiter(1)  # a disk that stalls costs one thread, and never the event loop
@@ -93,7 +94,8 @@ async def read_login(
         while (states := file_states(files)) != reading.states or is_due:  # also a change while the child ran
             readable = await to_thread.run_sync(_readable, files, limiter=disk)
             await _read_again(reading, readable, context, is_due=states == reading.states and not reading.error)
-            reading.states, is_due = states, False
+            reading.states = states
+            is_due = False
     if reading.error or reading.login is None:
         raise ValueError(reading.error)
     return reading.login, reading.renew_at

@@ -5,7 +5,7 @@ Standard input is one JSON object, the arguments of `read_login`. Standard outpu
 written, since a Pod's root may be read-only.
 
 The package merges the files, runs the command of `exec`, and renews the token of an `auth-provider`. Each place where
-it differs from kubectl is mended here, and has a comment that begins with "The package".
+it differs from kubectl is fixed here, and has a comment that begins with "The package".
 """
 
 # The package has no type annotations.
@@ -50,7 +50,7 @@ _MARGIN = timedelta(minutes=1)
 #: RFC 7515, 3.1: header, payload and signature in base64url. Some issuers pad them.
 _JWT = re.compile(r"[\w-]+=*\.([\w-]+)=*\.[\w-]*=*", re.ASCII)
 _EXPIRED_JWT = "e30.eyJleHAiOjB9."  # {"exp":0}
-_MOST_MEMORY_BYTES = 512 << 20
+_MAX_MEMORY_BYTES = 512 << 20
 
 
 class NoToken(ValueError):
@@ -63,7 +63,9 @@ class Entry:
     def __init__(self, place: str, values: object, file: str) -> None:
         if not isinstance(values, dict | None):
             raise ValueError(f"{place}: expected a mapping")
-        self.place, self.values, self.file = place, Values(values or {}), file
+        self.place = place
+        self.values = Values(values or {})
+        self.file = file
 
     def get(self, key: str, kind: type = str) -> Any:
         """Return the value of a key; the empty value of `kind` where the key is missing."""
@@ -173,7 +175,8 @@ def _read_context(files: list[str], name: str | None) -> tuple[Entry, Entry]:
 
 def _impersonation(user: Entry) -> Iterator[tuple[str, str]]:
     """Yield the headers of "User impersonation" (Kubernetes docs). The package ignores `as`."""
-    groups, extra = user.get("as-groups", list), user.entry("as-user-extra")
+    groups = user.get("as-groups", list)
+    extra = user.entry("as-user-extra")
     if not user.get("as") and (groups or extra.values or user.get("as-uid")):
         raise ValueError(f"{user.place}: as-uid, as-groups and as-user-extra need `as`, the name of a user")
     for header, key in (("User", "as"), ("Uid", "as-uid")):
@@ -200,7 +203,8 @@ def _authorize(user: Values) -> str:
 
 def _run_command(command: Entry, cluster: Entry) -> Values:
     """Run the command of `exec`. The package's loader would go on without credentials after a failure."""
-    name, version = command.get("command"), command.get("apiVersion")
+    name = command.get("command")
+    version = command.get("apiVersion")
     if not name or not version:
         raise ValueError(f"{command.place}: command and apiVersion are needed")
     if command.get("interactiveMode") == "Always":
@@ -231,7 +235,8 @@ def _run_command(command: Entry, cluster: Entry) -> Values:
 def _provider_token(user: Entry, renewed: Values, is_due: bool) -> Values:
     """Return the token of an `auth-provider`; a token that cannot be renewed is used to its end."""
     provider = user.entry("auth-provider")
-    name, config = provider.get("name"), provider.entry("config")
+    name = provider.get("name")
+    config = provider.entry("config")
     place = f"{provider.place} {name}"
     if name not in _REPLACEMENTS:
         raise ValueError(f"{place} is not supported, only oidc, gcp and azure are; let a command give the token (exec)")
@@ -274,7 +279,8 @@ def _renew(name: str, config: Entry) -> Values:
     """Return the new tokens that the package gets for an `auth-provider`, under their keys in the kubeconfig."""
     if name == "oidc":
         return _renew_oidc(config)
-    path, arguments = config.get("cmd-path"), config.get("cmd-args")
+    path = config.get("cmd-path")
+    arguments = config.get("cmd-args")
     if name != "gcp" or not path:
         raise ValueError("kubevip cannot renew it")
     program, *rest = (path, *shlex.split(arguments)) if arguments else shlex.split(path)  # The package knows no quotes.
@@ -307,7 +313,7 @@ def _renew_oidc(config: Entry) -> Values:
         "id-token": _EXPIRED_JWT,
     }
     # The package reads answers of any size.
-    resource.setrlimit(resource.RLIMIT_DATA, (_MOST_MEMORY_BYTES, _MOST_MEMORY_BYTES))
+    resource.setrlimit(resource.RLIMIT_DATA, (_MAX_MEMORY_BYTES, _MAX_MEMORY_BYTES))
     try:
         _authorize({"auth-provider": {"name": "oidc", "config": settings}})
     except Exception as error:  # of four libraries, whose texts may show secrets

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
     from kubevip_k8s._access import Credentials
 
 # X509_V_ERR_* of OpenSSL's x509_vfy.h; the module ssl has no names for them.
-_NOT_YET_VALID, _EXPIRED, _OTHER_HOST, _OTHER_ADDRESS = 9, 10, 62, 64
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+_OTHER_HOST = 62
+_OTHER_ADDRESS = 64
 
 
 def describe_distrust(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:

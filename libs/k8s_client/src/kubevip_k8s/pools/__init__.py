@@ -9,9 +9,9 @@ Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are th
 | `search-order` | `desc`: the highest free address first |
 | `skip-end-ips-in-cidr` | `true`: not the first and the last address of an IPv4 network |
 | `allow-share-NAMESPACE`, `allow-share-global` | `true`: Services with other ports may share an address |
-| `interface-NAMESPACE`, `interface-global` | the network device of the addresses |
+| `interface-NAMESPACE`, `interface-global` | the network interface of the addresses |
 
-Named pools stand in keys `pool-NAME`, or in MetalLB's objects. Besides those a namespace has one pool, the first
+Named pools are in keys `pool-NAME`, or in MetalLB's objects. Besides those a namespace has one pool, the first
 existing one of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network stands for all of its
 addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """

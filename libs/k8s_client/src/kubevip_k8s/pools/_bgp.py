@@ -1,6 +1,6 @@
 """Reads MetalLB's BGPPeer, BFDProfile and BGPAdvertisement.
 
-Each value is checked as the announcer `bgp` checks it: a section that the announcer refuses would end all peerings.
+Each value is checked as the announcer `bgp` checks it: a section that the announcer refuses would end all BGP sessions.
 """
 
 from __future__ import annotations
@@ -19,10 +19,14 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_k8s.pools._spec import Spec
 
-_LARGEST, _AS_TRANS = 2**32 - 1, 23456
-_LONGEST_PASSWORD, _MOST_COMMUNITIES = 80, 64
+_LARGEST = 2**32 - 1
+_AS_TRANS = 23456
+_LONGEST_PASSWORD = 80
+_MAX_COMMUNITIES = 64
 #: MetalLB's defaults: the hold time of its own speaker, and FRR's restart time and multihop.
-_HOLD_SECONDS, _RESTART_SECONDS, _MULTIHOP = 90, 120, 255
+_HOLD_SECONDS = 90
+_RESTART_SECONDS = 120
+_MULTIHOP = 255
 _UNITS = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|h|m|s)")
 
@@ -50,7 +54,7 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
     own = _read_asn(spec, "myASN")
     section: dict[str, object] = {
         "name": name,
-        **_read_way(spec),
+        **_read_connection(spec),
         "localAsn": _read_asn(spec, "localASN", default=own),
         "asn": _read_dynamic_asn(spec) or _read_asn(spec, "peerASN"),
         "port": spec.number("peerPort", 1, 65535, default=179),
@@ -70,11 +74,11 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
         section["gracefulRestart"] = f"{_RESTART_SECONDS}s"
     if spec.flag("dualStackAddressFamily"):
         section["families"] = ["ipv4", "ipv6"]
-    spec.flag("disableMP")  # one family for each peering is the default
+    spec.flag("disableMP")  # one family for each BGP session is the default
     return Peer(name=name, nodes=spec.selectors("nodeSelectors"), section=section)
 
 
-def _read_way(spec: Spec) -> dict[str, object]:
+def _read_connection(spec: Spec) -> dict[str, object]:
     """Return the keys that say how the router is reached."""
     way: dict[str, object] = {}
     for name in ("vrf", "interface"):
@@ -83,7 +87,8 @@ def _read_way(spec: Spec) -> dict[str, object]:
     version = 6
     if not spec.text("interface"):
         address = spec.convert("peerAddress", spec.text("peerAddress"), read_peer_address)
-        way["address"], version = str(address), address.version
+        way["address"] = str(address)
+        version = address.version
         if spec.flag("ebgpMultiHop"):
             way["multihop"] = _MULTIHOP
     if text := spec.text("sourceAddress"):
@@ -94,7 +99,7 @@ def _read_way(spec: Spec) -> dict[str, object]:
 
 
 def read_peer_address(text: str) -> IPAddress:
-    """Return the address of either end of a peering.
+    """Return the address of either end of a BGP session.
 
     :raises ValueError: when the announcer would refuse it; the message is for people.
     """
@@ -144,7 +149,8 @@ def _read_seconds(text: str) -> float:
 def _read_password(spec: Spec, secrets: Mapping[str, str]) -> str:
     reference = spec.inner("passwordSecret")
     reference.text("namespace")  # MetalLB, too, reads only its own
-    name, password = "password", spec.text("password")
+    name = "password"
+    password = spec.text("password")
     if secret := reference.text("name"):
         name = "passwordSecret"
         try:
@@ -166,8 +172,8 @@ def read_route(spec: Spec, aliases: Mapping[str, str]) -> Route:
     communities = [
         spec.convert("communities", aliases.get(it, it), _read_community) for it in spec.texts("communities")
     ]
-    if len(communities) > _MOST_COMMUNITIES:
-        raise spec.refuse("communities", f"expected at most {_MOST_COMMUNITIES}, got {len(communities)}")
+    if len(communities) > _MAX_COMMUNITIES:
+        raise spec.refuse("communities", f"expected at most {_MAX_COMMUNITIES}, got {len(communities)}")
     return Route(
         communities=tuple(communities),
         local_preference=spec.number("localPref", 0, _LARGEST),

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s._api import JsonObject
 
-#: The parser takes about a second for so many characters.
+#: The parser takes about a second for this many characters.
 LONGEST_TEXT = 256 * 1024
 
 #: For each part: today's name of each key.
@@ -72,7 +72,7 @@ def is_legacy(text: str) -> bool:
 
 
 def convert_legacy(config: object, namespace: str) -> tuple[list[JsonObject], list[str]]:
-    """Return the objects that stand for an old configuration, and the paths of its keys that are not known.
+    """Convert an old configuration to MetalLB objects. Also return the paths of its unknown keys.
 
     :raises ValueError: when a part has the wrong shape, or a pool lacks its name or protocol.
     """
@@ -125,7 +125,8 @@ class _Converter:
     def add_pool(self, pool: object, path: str) -> None:
         """Add a pool, and its advertisements."""
         spec = self.rename(pool, _POOL, path, "name", "protocol", "bgp-advertisements")
-        name, protocol = fields.text(pool, "name"), fields.text(pool, "protocol")
+        name = fields.text(pool, "name")
+        protocol = fields.text(pool, "protocol")
         if not re.fullmatch(r"\S{1,240}", name):
             raise ValueError(f"{path}name: expected a name without spaces, got {name!r:.60}")
         if protocol not in ("layer2", "bgp"):

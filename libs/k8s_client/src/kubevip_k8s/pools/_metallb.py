@@ -60,7 +60,9 @@ class MetalLB:
         problems: list[Problem],
         last_valid: LastValid,
     ) -> None:
-        self._objects, self._problems, self._last_valid = sorted(objects, key=fields.key_of), problems, last_valid
+        self._objects = sorted(objects, key=fields.key_of)
+        self._problems = problems
+        self._last_valid = last_valid
         self._origin: JsonObject | None = None  # the ConfigMap that the objects were converted from
         if not self._of_kind("IPAddressPool"):
             self._convert_config_map()
@@ -87,7 +89,8 @@ class MetalLB:
         for found in self._of_kind("IPAddressPool"):
             if (pool := pools.get(_name(found))) is None:
                 continue
-            own, places = tuple(it for names, it in advertisements if pool.key in names), self._places_of(found)
+            own = tuple(it for names, it in advertisements if pool.key in names)
+            places = self._places_of(found)
             self.pools.append((evolve(pool, advertisements=own, is_of_metallb=True), places))
             if not own:
                 message = "no L2Advertisement or BGPAdvertisement covers this pool, so no node announces its addresses"
@@ -111,7 +114,8 @@ class MetalLB:
         converted = self._last_valid.read(
             "configuration", _name(origin), partial(self._convert, origin), self._problems
         )
-        self._origin, self._objects = origin, converted or []
+        self._origin = origin
+        self._objects = converted or []
 
     def _convert(self, origin: JsonObject) -> list[JsonObject]:
         places = Places(root=Place(file=owner_of(origin), path=("data", "config")))
@@ -139,7 +143,8 @@ class MetalLB:
 
     def _read_covered(self, spec: Spec) -> set[str]:
         """Return the names of the pools that an advertisement covers."""
-        names, selectors = spec.texts("ipAddressPools"), spec.selectors("ipAddressPoolSelectors")
+        names = spec.texts("ipAddressPools")
+        selectors = spec.selectors("ipAddressPoolSelectors")
         for name in names:
             if name not in self._labels:
                 spec.report("ipAddressPools", f'there is no IPAddressPool "{name[:80]}"')
@@ -155,11 +160,13 @@ class MetalLB:
         return self._read_covered(spec), evolve(read_nodes_and_interfaces(spec), services=services, preferred=preferred)
 
     def _read_bgp(self, name: str, spec: Spec) -> tuple[set[str], Advertisement]:
-        route, known = read_route(spec, self._aliases), {it.name for it in self.peers}
+        route = read_route(spec, self._aliases)
+        known = {it.name for it in self.peers}
         if not known or not known.issuperset(route.peers):
             missing = "".join(f' "{it[:80]}"' for it in route.peers if it not in known)
             spec.report("peers", f"there is no valid BGPPeer{missing}")
-        nodes, services = spec.selectors("nodeSelectors"), spec.selectors("serviceSelectors")
+        nodes = spec.selectors("nodeSelectors")
+        services = spec.selectors("serviceSelectors")
         return self._read_covered(spec), Advertisement(nodes=nodes, services=services, route=route)
 
 

@@ -27,7 +27,8 @@ def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str,
         raise spec.refuse("addresses", "expected a list of networks or ranges")
     spec.flag("avoidBuggyIPs")  # .0 and .255 go only to Services that ask for them anyway
     allocation = spec.inner("serviceAllocation")
-    listed, selectors = allocation.texts("namespaces"), allocation.selectors("namespaceSelectors")
+    listed = allocation.texts("namespaces")
+    selectors = allocation.selectors("namespaceSelectors")
     selected = [it for it, labels in namespaces().items() if selectors.match(labels)] if selectors else []
     audience = Audience(
         namespaces=frozenset((*listed, *selected)) if listed or selectors else None,
@@ -44,7 +45,7 @@ def _read_addresses(text: str) -> AddressRange:
 
 
 def read_nodes_and_interfaces(spec: Spec) -> Advertisement:
-    """Return the nodes and the devices that announce on their network segment.
+    """Return the nodes and the interfaces that announce on their network segment.
 
     :raises InvalidField: when a field is invalid.
     """
@@ -53,9 +54,9 @@ def read_nodes_and_interfaces(spec: Spec) -> Advertisement:
 
 
 def read_interface(text: str) -> str:
-    """Return the name of a network device.
+    """Return the name of a network interface.
 
-    :raises ValueError: when no device can have this name.
+    :raises ValueError: when no interface can have this name.
     """
     if not re.fullmatch(INTERFACE_NAME, text):
         raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"')

@@ -31,10 +31,10 @@ class Route:
 
 @frozen(kw_only=True)
 class Advertisement:
-    """The `nodes` that announce the addresses of `services`: by a `route`, else by the source's own announcers.
+    """Says which `nodes` announce the addresses of `services`: by a BGP `route`, or else by the source's announcers.
 
-    `interfaces` are the devices to announce on; none: any. Of the nodes, one comes first that has the highest sum of
-    the weights of the `preferred` selectors that it matches.
+    `interfaces` are the interfaces to announce on; empty means any. Each `preferred` selector that a node matches adds
+    its weight to the node's score, and a node with the highest score is preferred.
     """
 
     nodes: Selectors = field(factory=Selectors)
@@ -78,13 +78,16 @@ class Audience:
 
 @frozen(kw_only=True)
 class Pool:
-    """A key of the ConfigMap such as "cidr-shop", or a named pool, which has an `audience` and its name as `key`.
+    """An address pool: either a ConfigMap key such as "cidr-shop", or a named pool.
 
-    `ranges` are the addresses that belong to it, and `usable` those that Services may have, which are fewer where the
-    ends of networks are skipped. Both are in ascending order, IPv4 first, and without overlaps. A pool of which nothing
-    could be read has none, so that a typing error gives no Service an address of another pool. Without `advertisements`
-    no node announces its addresses. `singles` are the addresses that are written alone, which may be a node's own.
-    `is_of_metallb`: the pool is an IPAddressPool.
+    :param key: the ConfigMap key, or the name of a named pool.
+    :param ranges: the addresses of the pool, in ascending order, IPv4 first, without overlaps. A pool that could not be
+        parsed has no ranges, so that a typo does not give a Service an address from another pool.
+    :param usable: the part of `ranges` that Services may get. It is smaller if the ends of networks are skipped.
+    :param audience: the Services that may use the pool. Only named pools have an audience.
+    :param advertisements: without any, no node announces the pool's addresses.
+    :param singles: the addresses that are listed individually. Only these may be a node's own address.
+    :param is_of_metallb: the pool is an IPAddressPool.
     """
 
     key: str
@@ -114,11 +117,15 @@ class Pool:
 
 @frozen(kw_only=True)
 class Pools:
-    """The pools and settings in the ConfigMaps, and in MetalLB's objects.
+    """The pools and settings from the ConfigMaps and from MetalLB's objects.
 
-    `pools` are by key. `sharing` and `interfaces` are by namespace, "global" for the rest. `is_descending`: the highest
-    free address is given first. `problems` are the invalid entries, which are left out, and warnings; `objects` has the
-    object that each names as its file. `needs_namespaces`: a pool selects namespaces by their labels.
+    :param pools: the pools by key.
+    :param is_descending: the highest free address is allocated first.
+    :param sharing: whether Services may share addresses, by namespace. "global" applies to all other namespaces.
+    :param interfaces: the interface of the addresses, by namespace in the same way.
+    :param needs_namespaces: some pool selects namespaces by their labels.
+    :param problems: the invalid entries, which are left out, and warnings.
+    :param objects: the objects that the problems are about, by the name that a problem has as its file.
     """
 
     pools: Mapping[str, Pool] = field(factory=dict[str, "Pool"])
@@ -160,7 +167,7 @@ class Pools:
         return self.sharing.get(namespace, self.sharing.get(GLOBAL, False))
 
     def interface_of(self, namespace: str) -> str:
-        """Return the device that the addresses of a namespace are meant for, "" where none is named."""
+        """Return the interface that the addresses of a namespace are meant for, "" where none is named."""
         return self.interfaces.get(namespace, self.interfaces.get(GLOBAL, ""))
 
 

@@ -45,7 +45,7 @@ def read_pools(
 
     :param metallb: the custom resources, ConfigMaps and Secrets of MetalLB's namespace, each with its `kind`.
     :param namespaces: the labels of each namespace.
-    :param last_valid: the same in each call; it stands in for named pools and objects that have become invalid.
+    :param last_valid: pass the same object to each call. It provides the last valid value of each invalid object.
     """
     reader = _Reader(namespaces or {}, last_valid or LastValid())
     for config_map in config_maps:
@@ -57,7 +57,9 @@ class _Reader:
     """Collects the keys of all ConfigMaps, then reads them: some keys change the meaning of others."""
 
     def __init__(self, namespaces: Mapping[str, Mapping[str, str]], last_valid: LastValid) -> None:
-        self._namespaces, self._needs_namespaces, self._last_valid = namespaces, False, last_valid
+        self._namespaces = namespaces
+        self._needs_namespaces = False
+        self._last_valid = last_valid
         self._pool_places: dict[str, Places] = {}
         self._texts: dict[str, str] = {}
         self._places: dict[str, Places] = {}
@@ -74,7 +76,8 @@ class _Reader:
                 message = f"is left out: {self._places[key].root.file} has this key, too, and comes first"
                 self._problems.append(places.problem(message, "data", key, severity=Severity.WARNING))
                 continue
-            self._texts[key], self._places[key] = as_text(value).strip(), places
+            self._texts[key] = as_text(value).strip()
+            self._places[key] = places
 
     def pools(self, objects: Sequence[JsonObject]) -> Pools:
         self._last_valid.begin()
@@ -136,7 +139,8 @@ class _Reader:
                 first = self._pool_places[pool.key].root.file
                 self._problems.append(places.problem(f"is left out: {first} has a pool of this name, too"))
             else:
-                named[pool.key], self._pool_places[pool.key] = pool, places
+                named[pool.key] = pool
+                self._pool_places[pool.key] = places
         return named
 
     def _problem(self, key: str, message: str, severity: Severity = Severity.ERROR) -> None:

@@ -1,4 +1,4 @@
-"""Reads a Service's annotations, which ask for addresses, and its status, which has them and users cannot write."""
+"""Reads the addresses that a Service asks for (annotations) and that it has (status, which users cannot write)."""
 
 from __future__ import annotations
 
@@ -21,14 +21,16 @@ ALLOCATED = "kubevip.io/Allocated"
 #: provider then gives the Service others, and removes the condition.
 IN_USE = "kubevip.io/AddressInUse"
 #: The cloud provider adds this condition for allocated addresses that are nodes' own, which its message lists. No
-#: node raises, announces or filters them.
+#: node assigns, announces or filters them.
 OF_NODES = "kubevip.io/NodeAddress"
 #: The agent `dhcp` writes this condition. While it is "True" its message is the lease as JSON; else it says why there
 #: is none.
 LEASED = "kubevip.io/Leased"
 #: kubevip's own prefix, MetalLB's, and MetalLB's older one. The first annotation that is set counts.
 PREFIXES = ("kubevip.io/", "metallb.io/", "metallb.universe.tf/")
-ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY = "loadBalancerIPs", "address-pool", "allow-shared-ip"
+ASKED_ADDRESSES = "loadBalancerIPs"
+ASKED_POOL = "address-pool"
+SHARING_KEY = "allow-shared-ip"
 #: The full names of these annotations, under all prefixes.
 REQUEST_ANNOTATIONS = tuple(prefix + name for prefix in PREFIXES for name in (ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY))
 

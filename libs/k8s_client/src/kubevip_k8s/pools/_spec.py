@@ -27,25 +27,27 @@ class InvalidField(ValueError):
 
 
 class LastValid:
-    """The last valid value of each object, so that a mistake in a change takes nothing away."""
+    """Remembers the last valid value of each object, so that an invalid edit does not remove a working object."""
 
     def __init__(self) -> None:
         self._before: dict[tuple[str, str], Any] = {}  # Any: each kind has its own type
         self._now: dict[tuple[str, str], Any] = {}
 
     def begin(self) -> None:
-        """Begin to read all objects anew; an object that is not read again is forgotten."""
-        self._before, self._now = self._now, {}
+        """Begin to read all objects again; an object that is not read again is forgotten."""
+        self._before = self._now
+        self._now = {}
 
     def read(self, kind: str, name: str, read: Callable[[], T], problems: list[Problem]) -> T | None:
         """Return `read()`. If that raises `InvalidField`, add the problem, and return the last valid value, or None."""
         try:
             self._now[kind, name] = read()
         except InvalidField as error:
-            fate = f"the {kind} is left out"
+            consequence = f"the {kind} is left out"
             if (kind, name) in self._before:
-                self._now[kind, name], fate = self._before[kind, name], "its last valid form counts until a restart"
-            problems.append(evolve(error.problem, message=f"{error}; {fate}"))
+                self._now[kind, name] = self._before[kind, name]
+                consequence = "its last valid form counts until a restart"
+            problems.append(evolve(error.problem, message=f"{error}; {consequence}"))
         value: T | None = self._now.get((kind, name))
         return value
 
@@ -58,7 +60,9 @@ class Spec:
 
     def __init__(self, value: object, places: Places, path: tuple[str, ...], problems: list[Problem]) -> None:
         self._values = {str(key): it for key, it in fields.as_mapping(value).items() if it is not None}
-        self._places, self._path, self._problems = places, path, problems
+        self._places = places
+        self._path = path
+        self._problems = problems
         self._read: set[str] = set()
         self._inner: list[Spec] = []
         if value is not None and fields.as_mapping(value) is not value:
@@ -112,11 +116,11 @@ class Spec:
         """Return true or false."""
         return self._get(name, default, "true or false")
 
-    def number(self, name: str, least: int, most: int, *, default: int = 0) -> int:
+    def number(self, name: str, minimum: int, maximum: int, *, default: int = 0) -> int:
         """Return a whole number within limits; `default` for 0, and if the field is absent."""
         value = self._get(name, 0, "a whole number")
-        if value and not least <= value <= most:
-            raise self.refuse(name, f"expected {least} to {most}, got {value}")
+        if value and not minimum <= value <= maximum:
+            raise self.refuse(name, f"expected {minimum} to {maximum}, got {value}")
         return value or default
 
     def items(self, name: str) -> Sequence[object]:

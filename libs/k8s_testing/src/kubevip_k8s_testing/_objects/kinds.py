@@ -35,11 +35,13 @@ CLUSTER_ROLE_BINDINGS = Resource(
 
 @frozen(kw_only=True)
 class Kind:
-    """The rules of the server for one resource.
+    """How the server treats one resource.
 
-    `has_status`: `/status` is a part of its own, and a write of the object does not touch it. `is_born_with_status`:
-    except for the creation. `is_made_by_put`: PUT of a missing object creates it. `needs_version`: PUT without a
-    resourceVersion is refused. `counts_generations`: metadata.generation rises with the spec.
+    :param has_status: the resource has a `/status` subresource, and a write of the object does not change the status.
+    :param is_born_with_status: creating the object does set the status.
+    :param is_made_by_put: a PUT creates a missing object.
+    :param needs_version: a PUT without a resourceVersion is refused.
+    :param counts_generations: `metadata.generation` increases when the spec changes.
     """
 
     resource: Resource

@@ -38,10 +38,12 @@ _KEPT = (
 
 def record_owners(document: Document, old: Document | None, manager: str) -> None:
     """Give the annotations that differ from `old` to `manager`; "": to no recorded manager."""
-    metadata, before = metadata_of(document), mapping((old or {}).get("metadata"))
+    metadata = metadata_of(document)
+    before = mapping((old or {}).get("metadata"))
     if not (manager or before.get("managedFields")):
         return
-    now, then = mapping(metadata.get("annotations")), mapping(before.get("annotations"))
+    now = mapping(metadata.get("annotations"))
+    then = mapping(before.get("annotations"))
     owners: dict[str, str] = {
         name.removeprefix("f:"): entry["manager"]
         for entry in before.get("managedFields", ())
@@ -86,7 +88,9 @@ class Objects:
     """The objects of a store, as the API changes them; `on_change` is called with every write."""
 
     def __init__(self, store: Store, now: Callable[[], datetime], on_change: Callable[[Change], None]) -> None:
-        self._store, self._now, self.on_change = store, now, on_change
+        self._store = store
+        self._now = now
+        self.on_change = on_change
         self._allotted = 0
 
     def write(self, key: Key, document: Document | None) -> None:
@@ -117,7 +121,8 @@ class Objects:
 
         :raises Refusal: 400, 404 (namespace), 409 (AlreadyExists), 422.
         """
-        document, resource = self._decoded(target, request.body), target.kind.resource
+        document = self._decoded(target, request.body)
+        resource = target.kind.resource
         metadata = metadata_of(document)
         if metadata.get("resourceVersion"):
             raise bad_request("resourceVersion should not be set on objects to be created")
@@ -161,7 +166,8 @@ class Objects:
 
         :raises Refusal: 400, 404, 409, 415, 422.
         """
-        kind, old = target.kind, self._store.get(_key(target))
+        kind = target.kind
+        old = self._store.get(_key(target))
         is_apply = request.content_type == APPLY_PATCH
         if is_apply and not request.query.get("fieldManager"):
             raise Refusal(
@@ -185,7 +191,8 @@ class Objects:
 
         :raises Refusal: 404, or 409 when a precondition does not hold.
         """
-        old, key = self._there(target), _key(target)
+        old = self._there(target)
+        key = _key(target)
         wanted = mapping(mapping(request.body).get("preconditions"))
         for name in ("uid", "resourceVersion"):
             if wanted.get(name) not in (None, old["metadata"][name]):
@@ -239,7 +246,8 @@ class Objects:
         return document
 
     def _update(self, target: Target, request: Request, old: Document, document: Document) -> Document:
-        kind, resource = target.kind, target.kind.resource
+        kind = target.kind
+        resource = target.kind.resource
         version = metadata_of(document).get("resourceVersion")
         if version and version != old["metadata"]["resourceVersion"]:
             raise _stale(resource, target.name)
@@ -270,7 +278,8 @@ class Objects:
 
     def _set_server_fields(self, kind: Kind, document: Document, old: Document | None) -> None:
         """Write the fields that only the server writes."""
-        resource, metadata = kind.resource, metadata_of(document)
+        resource = kind.resource
+        metadata = metadata_of(document)
         document |= {"apiVersion": resource.api_version, "kind": resource.kind}
         if old is None:
             metadata |= {"uid": str(uuid.uuid4()), "creationTimestamp": self._time()}

@@ -101,10 +101,14 @@ def _add(document: Document, steps: list[str], value: object) -> None:
     container = _value_at(document, steps[:-1])
     if isinstance(container, list):
         items = cast("list[object]", container)
-        place = len(items) if steps[-1] == "-" else int(steps[-1]) if steps[-1].isdigit() else -1
-        if not 0 <= place <= len(items):
+        index = -1
+        if steps[-1] == "-":
+            index = len(items)
+        elif steps[-1].isdigit():
+            index = int(steps[-1])
+        if not 0 <= index <= len(items):
             raise unprocessable()
-        items.insert(place, value)
+        items.insert(index, value)
     elif isinstance(container, dict):
         container[steps[-1]] = value
     else:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s_testing._objects.store import Store
 
-#: The members of this group have all rights.
+#: The members of this group have all permissions.
 MASTERS = "system:masters"
 #: The paths that any client may read.
 PUBLIC_PATHS = ("/healthz", "/livez", "/readyz", "/version")

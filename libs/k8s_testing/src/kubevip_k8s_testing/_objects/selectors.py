@@ -72,7 +72,9 @@ def _field_test(text: str, resource: Resource) -> _Test:
 
 def _field(document: Document, path: str) -> str:
     value = at(document, *path.split("."))
-    return "" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+    if value is None:
+        return ""
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 @frozen(kw_only=True)

@@ -13,7 +13,10 @@ class Refusal(Exception):
 
     def __init__(self, status: int, reason: str, message: str, *, details: Document | None = None) -> None:
         super().__init__(message)
-        self.status, self.reason, self.message, self.details = status, reason, message, details
+        self.status = status
+        self.reason = reason
+        self.message = message
+        self.details = details
 
     @property
     def document(self) -> Document:

@@ -1,4 +1,4 @@
-"""The objects of the fake cluster, their versions and the order of their changes: etcd's part."""
+"""Stores the objects of the fake cluster with their versions and their history, as etcd does for a real cluster."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ def _of_token(token: str) -> tuple[int, tuple[str, str]]:
 
 
 class Store:
-    """Objects by key. Every write has a version of its own; they rise over all resources, never repeat, may skip.
+    """The objects by key. Each write gets a new, higher version from one counter for all resources.
 
-    Only a restore from a backup makes the versions go back.
+    Only a restore from a backup lowers the version.
     """
 
     def __init__(self) -> None:
@@ -116,7 +116,8 @@ class Store:
 
     def restore(self, backup: Backup) -> None:
         """Restore a backup, with its version; the history is forgotten."""
-        self.version, self._objects = backup.version, dict(backup.objects)
+        self.version = backup.version
+        self._objects = dict(backup.objects)
         self.compact()
 
     def since(self, version: int) -> list[Change]:
@@ -142,7 +143,7 @@ class Store:
     def page(self, selection: Selection, *, limit: int = 0, token: str = "", version: int | None = None) -> Page:
         """Return the first or the next part of a list; all parts are of one version.
 
-        :param limit: at most so many objects; 0 is all of them.
+        :param limit: at most this many objects; 0 is all of them.
         :raises Refusal: 410: that version is compacted; 400: not a token.
         """
         after: tuple[str, str] | None = None

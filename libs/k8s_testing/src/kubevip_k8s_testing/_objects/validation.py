@@ -87,7 +87,8 @@ _RBAC_KINDS = ("Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding")
 
 def _lease(document: Document, old: Document | None) -> Iterator[_Problem]:
     spec = mapping(document.get("spec"))
-    seconds, transitions = spec.get("leaseDurationSeconds"), spec.get("leaseTransitions")
+    seconds = spec.get("leaseDurationSeconds")
+    transitions = spec.get("leaseTransitions")
     if seconds is not None and not 0 < seconds < _INT32:
         yield "spec.leaseDurationSeconds", f"Invalid value: {seconds}: must be greater than 0"
     if transitions is not None and not 0 <= transitions < _INT32:
@@ -110,7 +111,8 @@ def _port(where: str, port: object) -> Iterator[_Problem]:
 
 def _service(document: Document, old: Document | None) -> Iterator[_Problem]:
     spec = mapping(document.get("spec"))
-    kind, ports = spec.get("type", "ClusterIP"), items(spec.get("ports"))
+    kind = spec.get("type", "ClusterIP")
+    ports = items(spec.get("ports"))
     if not _LABEL.fullmatch(document["metadata"].get("name") or ""):
         yield "metadata.name", "Invalid value: a DNS-1035 label must consist of [-a-z0-9] and begin with a letter"
     if kind not in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName"):

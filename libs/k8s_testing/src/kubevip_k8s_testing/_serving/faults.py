@@ -1,4 +1,4 @@
-"""Faults that the server can apply to a request in place of a normal answer."""
+"""Faults that the server can apply to a request instead of a normal answer."""
 
 from __future__ import annotations
 

@@ -51,7 +51,8 @@ class Waker:
         """Return True as soon as the cluster changes, False after `seconds`."""
         with move_on_after(seconds):
             await self._event.wait()
-        is_woken, self._event = self._event.is_set(), Event()
+        is_woken = self._event.is_set()
+        self._event = Event()
         return is_woken
 
 
@@ -66,7 +67,7 @@ async def thawed(cluster: Cluster) -> None:
 
 
 async def delay_or_drop(cluster: Cluster, fault: Fault | None, request: Request) -> Fail | Raw | None:
-    """Apply a fault of the connection. Return any other fault: it takes the place of the answer.
+    """Apply a fault of the connection. Return any other fault: it replaces the answer.
 
     :raises Unreachable: the connection is dropped.
     """
@@ -83,10 +84,11 @@ async def delay_or_drop(cluster: Cluster, fault: Fault | None, request: Request)
 
 
 class MemoryApi:
-    """An `Api` with the rights of one token; change `token` to rotate it."""
+    """An `Api` with the permissions of one token; change `token` to rotate it."""
 
     def __init__(self, cluster: Cluster, token: str | None) -> None:
-        self._cluster, self.token = cluster, token
+        self._cluster = cluster
+        self.token = token
 
     async def request(
         self,
@@ -161,7 +163,9 @@ class Stream:
     """The events of a watch as they come due: changes at once, bookmarks after a quiet time, then the end."""
 
     def __init__(self, cluster: Cluster, watch: Watch, waker: Waker) -> None:
-        self._cluster, self._watch, self._waker = cluster, watch, waker
+        self._cluster = cluster
+        self._watch = watch
+        self._waker = waker
         self._ends_at = current_time() + watch.timeout_seconds
         self._sent_at = current_time()
 
@@ -193,7 +197,8 @@ class Stream:
 
 class _Events:
     def __init__(self, cluster: Cluster, watch: Watch, waker: Waker, idle_seconds: float) -> None:
-        self._stream, self._idle_seconds = Stream(cluster, watch, waker), idle_seconds
+        self._stream = Stream(cluster, watch, waker)
+        self._idle_seconds = idle_seconds
         self._ready: list[Document] = []
 
     def __aiter__(self) -> _Events:

@@ -1,1 +1,1 @@
-"""Decides which Service gets which address. Pure."""
+"""Decides which Service gets which address. No I/O."""

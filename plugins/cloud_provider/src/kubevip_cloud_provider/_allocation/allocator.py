@@ -1,17 +1,20 @@
-"""Decides which Service gets which addresses.
+"""Decides which Service gets which addresses. No I/O.
 
-Pure, and driven by the cluster's objects: each change marks the Services that it is about, and `settle` decides on
-these, first on Services that have or ask for an address, then on the others, the oldest first. Rules:
+Each change in the cluster marks the affected Services, and `settle` decides on the marked Services. Services that have
+or ask for an address come first, then all others, oldest first. The rules are:
 
-- A Service keeps its address while it wants one, also when the pool shrinks or goes, or another provider gave it.
-- An address that another machine answers for is taken back before it stands in the status, and is skipped for a while.
-- A requested address is given or refused. While it is refused the Service keeps its current address; a Service without
-  one gets no other.
-- A Service that asks for another pool moves there when that pool has room.
-- Each family that a Service wants gets an address, of one pool if possible. `RequireDualStack` gets both or none.
-  `PreferDualStack` gets no second address of another pool than MetalLB's that gave the first.
-- No Service gets a node's own address, unless a pool writes that address alone.
-- An address is free again once the cluster shows that no Service has it; the decision alone does not free it.
+- A Service keeps its address for as long as it needs one, even if the pool shrinks or is deleted, or if another
+  provider allocated the address.
+- If another machine answers for an address that is not yet in the Service's status, the address is taken back and
+  skipped for a while.
+- A requested address is either given or refused. While it is refused, the Service keeps its current address. A Service
+  without a current address gets no substitute.
+- A Service that asks for another pool moves when that pool has a free address.
+- A Service gets one address for each of its IP families, from the same pool if possible. `RequireDualStack` gets both
+  addresses or none. With `PreferDualStack`, if a MetalLB pool gave the first address, the second must come from that
+  pool.
+- No Service gets a node's own address, unless a pool lists that address as a single address.
+- An address becomes free only when the API server shows that no Service has it. The decision alone does not free it.
 """
 
 from __future__ import annotations
@@ -44,8 +47,8 @@ _OTHER_MACHINE = "another machine, which answers for it"
 class Outcome:
     """The addresses that a Service should have.
 
-    `problem` says why they differ from its request, and `is_new_problem` whether that is new; `interface` is the
-    device that its pool is for, "" for any. `of_nodes` are those of the addresses that are nodes' own.
+    `problem` explains why they differ from the request, and `is_new_problem` whether that problem is new. `interface`
+    is the interface of the Service's pool, or "" for any. `of_nodes` are those addresses that are nodes' own.
     """
 
     claim: Claim
@@ -102,22 +105,25 @@ class Allocator:
         """Set the pools; Services keep their addresses."""
         if pools == self.pools:
             return
-        self.pools, before, self._singles = pools, self._singles, pools.singles
+        self.pools = pools
+        before = self._singles
+        self._singles = pools.singles
         for name, addresses in self._nodes.items():
-            self._guard(name, addresses - before, addresses - self._singles)
+            self._exclude_node_addresses(name, addresses - before, addresses - self._singles)
         self.holdings.space.set_order(is_descending=pools.is_descending)
         for key in self.claims:
             self._mark(key)
 
     def set_node(self, name: str, addresses: Iterable[IPAddress]) -> None:
         """Set the addresses that a node has itself; none: the node is gone."""
-        before, now = self._nodes.pop(name, _NONE), frozenset(addresses)
+        before = self._nodes.pop(name, _NONE)
+        now = frozenset(addresses)
         if now:
             self._nodes[name] = now
-        self._guard(name, before - self._singles, now - self._singles)
+        self._exclude_node_addresses(name, before - self._singles, now - self._singles)
 
-    def _guard(self, name: str, before: frozenset[IPAddress], now: frozenset[IPAddress]) -> None:
-        """Change the addresses that no Service gets because a node has them."""
+    def _exclude_node_addresses(self, name: str, before: frozenset[IPAddress], now: frozenset[IPAddress]) -> None:
+        """Update the addresses that no Service may get because the node `name` has them."""
         for address in now - before:
             self.holdings.add_other(address, f"node {name}")
         for address in before - now:
@@ -140,7 +146,8 @@ class Allocator:
 
     def set_claim(self, key: Key, claim: Claim | None) -> None:
         """Set the current claim of a Service; None: it is gone."""
-        before, had = self.claims.get(key), self._has(key)
+        before = self.claims.get(key)
+        had = self._has(key)
         if before is not None and (claim is None or before.uid != claim.uid):
             self._reserved.pop(key, None)
         self.waiting.forget(key)  # until the next decision on it
@@ -157,7 +164,7 @@ class Allocator:
             self._mark(key)
         self._update_holdings(key, had, self._has(key))
         self._note_elsewhere(key, before, claim)
-        if before is not None and (claim is None or _terms_of_sharing(before) != _terms_of_sharing(claim)):
+        if before is not None and (claim is None or _sharing_fields(before) != _sharing_fields(claim)):
             self._wake_sharers(before, claim, had)
 
     def _has(self, key: Key) -> set[IPAddress]:
@@ -207,8 +214,8 @@ class Allocator:
     def _wake_sharers(self, before: Claim, claim: Claim | None, addresses: Iterable[IPAddress]) -> None:
         """Decide again on the waiting Services that might share the addresses of one that changed."""
         keys = [key for address in addresses for key in self.waiting.waiting_for(address) if key != before.key]
-        if self.pools.is_shared(before.key[0]) or before.sharing_key or (claim is not None and claim.sharing_key):
-            keys += self.waiting.waiting_in(before.key[0])
+        if self.pools.is_shared(before.namespace) or before.sharing_key or (claim is not None and claim.sharing_key):
+            keys += self.waiting.waiting_in(before.namespace)
         for key in keys:
             self._mark(key)
 
@@ -230,22 +237,24 @@ class Allocator:
                 self._mark(key)
             self._is_any_free = bool(self._due)  # there may be room for the next waiting Services as well
 
-    def settle(self, most: int) -> list[Outcome]:
-        """Decide on up to `most` Services; empty: there is nothing to decide."""
+    def settle(self, max_services: int) -> list[Outcome]:
+        """Decide on up to `max_services` Services; empty: there is nothing to decide."""
         outcomes: list[Outcome] = []
-        while len(outcomes) < most and (claim := self._next()) is not None:
+        while len(outcomes) < max_services and (claim := self._next()) is not None:
             outcomes.append(self._settle(claim))
         return outcomes
 
     # Decisions
 
     def _settle(self, claim: Claim) -> Outcome:
-        key, had = claim.key, self._has(claim.key)
+        key = claim.key
+        had = self._has(claim.key)
         self.waiting.forget(key)
         if claim.is_served:
             addresses, problem = self._decide(claim)
         else:
-            addresses, problem = (), ""
+            addresses = ()
+            problem = ""
         if addresses and addresses != claim.given:
             self.has_new_reservations |= self._reserved.get(key) != addresses
             self._reserved[key] = addresses
@@ -300,14 +309,15 @@ class Allocator:
 
     def _pools_for(self, claim: Claim, *, is_asking: bool) -> list[Pool]:
         """Return the pools that a Service gets addresses from, in order; `is_asking`: it names an address."""
-        pools = self.pools.open_to(claim.key[0], claim.labels)
+        pools = self.pools.open_to(claim.namespace, claim.labels)
         if claim.pool:
             return [it for it in pools if it.key == claim.pool]
         return [it for it in pools if is_asking or it.audience is None or it.audience.is_automatic]
 
     def _why_no_pool(self, claim: Claim) -> str:
         """Return why no pool can give a Service an address."""
-        namespace, names = claim.key[0], ", ".join(it.key for it in self.pools.open_to(claim.key[0], claim.labels))
+        namespace = claim.namespace
+        names = ", ".join(it.key for it in self.pools.open_to(claim.namespace, claim.labels))
         if claim.pool and self._pools_for(claim, is_asking=False):
             return f"the pool {claim.pool} has no free address of each family that the Service has"
         if claim.pool:
@@ -317,10 +327,10 @@ class Allocator:
         return f"namespace {namespace} has no pool: add cidr-{namespace} or cidr-global to the ConfigMap of pools"
 
     def why_lost(self, claim: Claim, address: IPAddress) -> str:
-        """Return why a Service cannot keep an address; "" if it can.
+        """Return why a Service cannot keep an address, or "" if it can.
 
-        Of two Services that clash, the one that was given the address keeps it, else the older. The other is decided on
-        again.
+        If two Services use the same port on the address, the Service that was allocated the address keeps it, or else
+        the older Service. The losing Service is marked for a new decision.
         """
         if claim.versions and address.version not in claim.versions:
             return f"the Service has no IPv{address.version}"
@@ -341,7 +351,8 @@ class Allocator:
 
     def _why_not(self, claim: Claim, addresses: tuple[IPAddress, ...]) -> str:
         """Return why a Service cannot get these addresses, "" if it can."""
-        own, pools = self._has(claim.key), self._pools_for(claim, is_asking=True)
+        own = self._has(claim.key)
+        pools = self._pools_for(claim, is_asking=True)
         for address in addresses:
             if address.is_unspecified:
                 return f"{address} asks for an address by DHCPv6, which is not supported; name one, or none"
@@ -361,7 +372,9 @@ class Allocator:
 
     def _complete(self, claim: Claim, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
         """Add an address of each missing family; return the Service's addresses, and the reason if one is lacking."""
-        pools, found, lack = self._pools_for(claim, is_asking=False), list(current), ""
+        pools = self._pools_for(claim, is_asking=False)
+        found = list(current)
+        lack = ""
         if len(claim.versions) > 1 and not current:
             pools.sort(key=lambda pool: self._rank_for_both(claim, pool))
         for version in self._missing(claim, current, pools):
@@ -398,7 +411,7 @@ class Allocator:
         return shareable(is_full=False) or self.holdings.first_free(pool, version) or shareable(is_full=True)
 
 
-def _terms_of_sharing(claim: Claim) -> object:
+def _sharing_fields(claim: Claim) -> object:
     return claim.ports, claim.sharing_key, claim.is_local, claim.selector
 
 

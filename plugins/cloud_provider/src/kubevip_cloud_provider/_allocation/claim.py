@@ -1,9 +1,9 @@
-"""Reads the addresses that a Service asks for, and the addresses that it was given before.
+"""Reads which addresses a Service asks for, and which addresses it has been allocated.
 
-The addresses of a Service stand in a condition of its status, "kubevip.io/Allocated". A user who may write Services can
-ask for any address in the annotation or the specification, but cannot write the status: an address in the status was
-given. The server records who wrote each field (`managedFields`), which distinguishes a user's request from kubevip's
-own notes.
+The allocated addresses are stored in the status condition "kubevip.io/Allocated". A user who may edit Services can ask
+for any address in an annotation or in the spec, but cannot write the status. So an address in the status can be
+trusted. The API server records who wrote each field (`managedFields`), which tells a user's request from a value that
+kubevip wrote.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from kubevip_k8s import JsonObject, Key
 
 PREFIX = "kube-vip.io/"
-ADDRESSES, INTERFACE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInterface"
+ADDRESSES = f"{PREFIX}loadbalancerIPs"
+INTERFACE = f"{PREFIX}serviceInterface"
 #: Kubernetes' own finalizer for a cloud provider's clean-up. kube-vip's provider writes it, and earlier releases did.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
@@ -58,7 +59,7 @@ _SHARED_FIELDS = {
 MANAGER = "kubevip"
 
 #: No more addresses are read of a field that users write.
-MOST_ADDRESSES = 16
+MAX_ADDRESSES = 16
 
 
 #: Protocol and number: ("TCP", 80).
@@ -77,18 +78,24 @@ class Rules:
 class Claim:
     """The fields of a Service that the allocator needs.
 
-    `is_ours`: this provider is responsible for the Service; unless `is_deleted`, it wants addresses. `versions` are the
-    families that it wants, none if it does not say; `needs_all`: all of them or nothing. `pinned` are the addresses
-    that a user wrote into it, and `asked` the same while it lacks one of them. `pool` is the name of the pool that it
-    asks for. It may share an address with Services that have the same `sharing_key`.
+    The fields from `annotation` on, and `version`, are current values that are needed to build a patch.
 
-    `given` are those that it has been given. Until then, `inherited` are those that another load balancer left in its
-    status, which it keeps; and `before` those in the list of its namespace, which it gets again if it can.
-    `in_use` are given addresses that another machine answers for, and `of_nodes` those that are nodes' own.
-    `elsewhere` are those that another load balancer serves for it, and `external` its `externalIPs`.
-
-    The other fields are needed to write: the version of the object, and its current values. `written` are the
-    annotations and finalizers that kubevip alone wrote.
+    :param is_ours: this provider is responsible for the Service. Unless `is_deleted`, the Service needs addresses.
+    :param versions: the IP families that the Service needs. Empty if it does not specify them.
+    :param needs_all: the Service needs an address of every family, or else gets none.
+    :param pool: the name of the pool that the Service asks for.
+    :param sharing_key: Services with the same key may share an address.
+    :param asked: the same as `pinned`, but only while the Service lacks one of those addresses.
+    :param pinned: the addresses that a user wrote into the Service.
+    :param given: the addresses that this provider has allocated.
+    :param inherited: before the first allocation, the addresses that another load balancer left in the status. The
+        Service keeps them.
+    :param before: the addresses in the namespace's ConfigMap. The Service gets them again if possible.
+    :param in_use: allocated addresses that another machine answers for.
+    :param of_nodes: allocated addresses that are nodes' own.
+    :param elsewhere: the addresses that another load balancer serves for the Service.
+    :param external: the Service's `externalIPs`.
+    :param written: the annotations and finalizers that only kubevip has written.
     """
 
     key: Key
@@ -134,8 +141,14 @@ class Claim:
 
     @property
     def interface(self) -> str:
-        """The device that the Service names, else the one that was noted for its pool; "" for any."""
+        """The interface that the Service names, else the one that was noted for its pool; "" for any."""
         return self.named_interface or self.pool_interface
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the Service."""
+        namespace, _ = self.key
+        return namespace
 
     @property
     def name(self) -> str:
@@ -158,16 +171,20 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     metadata, spec, status = (as_mapping(service.get(part)) for part in ("metadata", "spec", "status"))
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
-    annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
+    annotation = as_text(annotations.get(ADDRESSES)).strip()
+    specified = as_text(spec.get("loadBalancerIP")).strip()
     written = written_by_kubevip(metadata)
     conditions = tuple(objects(status, "conditions"))
-    given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
-    where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
+    given = tuple(read_addresses(allocated_addresses(service).split(",")))
+    shown = ingress_addresses(service)
+    where = f"annotation {ADDRESSES}"
+    request = "" if ADDRESSES in written else annotation
     if not request:
         name, request = find_annotation(service, ASKED_ADDRESSES)
         where = f"annotation {name}"
     if not request and SPECIFIED not in written:
-        where, request = "spec.loadBalancerIP", specified
+        where = "spec.loadBalancerIP"
+        request = specified
     is_ours = is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
     is_ours = is_ours and BY_DHCP not in map(str.strip, request.split(","))
     inherited = shown if is_ours and not given else ()
@@ -190,13 +207,13 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         sharing_key=find_annotation(service, SHARING_KEY)[1],
         asked=asked,
         asked_badly=asked_badly,
-        pinned=tuple(read_addresses(request.split(",")[:MOST_ADDRESSES])),
+        pinned=tuple(read_addresses(request.split(",")[:MAX_ADDRESSES])),
         given=given,
         inherited=inherited,
         in_use=tuple(address for address in in_use if address in given and address not in shown),
         of_nodes=tuple(read_addresses(as_text(condition_of(service, OF_NODES).get("message")).split(","))),
         elsewhere=() if is_ours or given else shown,
-        external=tuple(read_addresses(texts(spec, "externalIPs")[:MOST_ADDRESSES])),
+        external=tuple(read_addresses(texts(spec, "externalIPs")[:MAX_ADDRESSES])),
         annotation=annotation,
         named_interface=as_text(annotations.get(INTERFACE)).strip(),
         pool_interface=as_text(annotations.get(POOL_INTERFACE)).strip(),
@@ -232,7 +249,7 @@ def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple
     """Return the addresses that a user asks for, none if the Service has them; and the request's problem."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
     too_many = f"{where}: expected at most one IPv4 and one IPv6 address, got {len(parts)}"
-    if len(parts) > MOST_ADDRESSES:
+    if len(parts) > MAX_ADDRESSES:
         return (), too_many
     asked: dict[IPAddress, None] = {}
     for part in parts:

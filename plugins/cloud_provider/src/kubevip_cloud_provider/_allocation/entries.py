@@ -1,9 +1,8 @@
-"""The list of a namespace's addresses: the key `plndr-services` of its ConfigMap `plndr`.
+"""Builds the list of a namespace's addresses, in the key `plndr-services` of its ConfigMap `plndr`. No I/O.
 
-Pure. kube-vip's first cloud provider wrote it, and kubevip follows it in `mode: configmap`:
-`{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`. Each entry has
-a uid of its own, by which consumers know it: the first port of a Service has the Service's, and each other one has that
-with the port after it.
+kube-vip's first cloud provider wrote this list, and kubevip reads it in `mode: configmap`: `{"services": [{"vip":
+"192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`. Consumers identify an entry by its
+uid. The first entry of a Service has the Service's uid. Each further entry has that uid followed by the port.
 """
 
 from __future__ import annotations
@@ -21,11 +20,12 @@ if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s import JsonObject
 
-NAME, KEY = "plndr", "plndr-services"
+NAME = "plndr"
+KEY = "plndr-services"
 PROVIDER = {"provider": "plndr"}
 
 #: An object of the API holds 1.5 MiB; consumers take this many entries.
-MOST_ENTRIES = 5000
+MAX_ENTRIES = 5000
 
 
 def addresses_in(config_map: JsonObject) -> dict[str, tuple[IPAddress, ...]]:
@@ -53,7 +53,7 @@ def entries_text(config_map: JsonObject, given: Iterable[tuple[Claim, tuple[IPAd
     :param given: the Services of the namespace that have addresses, in a stable order.
     """
     entries = [*_by_hand(config_map), *(entry for claim, addresses in given for entry in _entries_of(claim, addresses))]
-    text = json.dumps({"services": entries[:MOST_ENTRIES]}, separators=(",", ":"))
+    text = json.dumps({"services": entries[:MAX_ENTRIES]}, separators=(",", ":"))
     before = fields.text(config_map, "data", KEY)
     if text == before or (not entries and not before):
         return None

@@ -18,15 +18,15 @@ if TYPE_CHECKING:
 
 _NOBODY: Mapping[Key, Claim] = {}
 
-#: So many addresses of a namespace are tried for sharing, the newest first; all of them when the pool is full.
-MOST_LOOKED_AT = 8
+#: The number of a namespace's addresses that are tried for sharing, newest first. If the pool is full, all are tried.
+MAX_SHARING_CANDIDATES = 8
 
 
 class Holdings:
-    """The users of addresses: Services, nodes, and other load balancers.
+    """The users of each address: Services, nodes, and other load balancers.
 
-    `space` knows which addresses of the pools are free. Any user may write any address into `externalIPs`, so such an
-    address is only the last choice of its pool.
+    `space` tracks which addresses of the pools are free. Any user may write any address into `externalIPs`, so such an
+    address is not blocked; its pool only hands it out last.
     """
 
     def __init__(self) -> None:
@@ -61,9 +61,9 @@ class Holdings:
         if (before := self.services(address).get(claim.key)) is not None:
             self._forget_sharing_key(address, before)
         if claim.sharing_key:
-            self._of_sharing_key.setdefault((claim.key[0], claim.sharing_key), {})[address, claim.key] = None
+            self._of_sharing_key.setdefault((claim.namespace, claim.sharing_key), {})[address, claim.key] = None
         self._services.setdefault(address, {})[claim.key] = claim
-        self._of_namespace.setdefault((claim.key[0], address.version), {})[address] = None
+        self._of_namespace.setdefault((claim.namespace, address.version), {})[address] = None
 
     def remove(self, address: IPAddress, key: Key) -> None:
         """Note that a Service does not have an address any more."""
@@ -80,10 +80,10 @@ class Holdings:
 
     def _forget_sharing_key(self, address: IPAddress, claim: Claim) -> None:
         if claim.sharing_key:
-            sharers = self._of_sharing_key[claim.key[0], claim.sharing_key]
+            sharers = self._of_sharing_key[claim.namespace, claim.sharing_key]
             del sharers[address, claim.key]
             if not sharers:
-                del self._of_sharing_key[claim.key[0], claim.sharing_key]
+                del self._of_sharing_key[claim.namespace, claim.sharing_key]
 
     def add_other(self, address: IPAddress, user: str) -> None:
         """Note a user of an address that is none of our Services: "node n1"."""
@@ -114,8 +114,8 @@ class Holdings:
         """Return the address that a pool gives next; None: it is full."""
         if (found := self.space.first_free(pool.usable, version)) is not None:
             return found
-        spare = (it for it in self._external if it not in self._services and it not in self._others)
-        return next((it for it in spare if it.version == version and pool.offers(it)), None)
+        external_only = (it for it in self._external if it not in self._services and it not in self._others)
+        return next((it for it in external_only if it.version == version and pool.offers(it)), None)
 
     def other_user(self, address: IPAddress) -> str:
         """Return a user of an address besides our Services, such as "node n1"; "" if there is none."""
@@ -133,30 +133,31 @@ class Holdings:
             if key == claim.key:
                 continue
             user = f"Service {other.name}"
-            if why := _why_unwilling(claim, other, address, pools):
+            if why := _why_not_agreed(claim, other, address, pools):
                 return f"{address} is in use by {user}{why}"
-            if why := _why_apart(claim, other, pools.interface_of(key[0])):
+            if why := _why_incompatible(claim, other, pools.interface_of(key[0])):
                 return f"{address} is in use by {user}, {why}"
         return ""
 
     def shareable(self, claim: Claim, pool: Pool, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
         """Return an address of `pool` that Services of the claim's namespace have, and that the claim can share."""
-        namespace = claim.key[0]
+        namespace = claim.namespace
         known: Iterable[IPAddress] = ()
         if claim.sharing_key:
             known = (address for address, _ in reversed(self._of_sharing_key.get((namespace, claim.sharing_key), {})))
         elif pools.is_shared(namespace):
             known = reversed(self._of_namespace.get((namespace, version), {}))
         known = (it for it in known if it.version == version)
-        for address in known if is_full else islice(known, MOST_LOOKED_AT):
+        for address in known if is_full else islice(known, MAX_SHARING_CANDIDATES):
             if pool.offers(address) and not self.why_not(claim, address, pools):
                 return address
         return None
 
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
-        """Yield the other Services on an address whose ports clash with those of `claim`.
+        """Yield the other Services on an address that use a port of `claim`.
 
-        Services of several namespaces have one address only by a sharing key, or if another load balancer gave it.
+        Services of different namespaces share an address only through a sharing key, or if another load balancer gave
+        it.
         """
         ports = set(claim.ports)
         for key, other in self.services(address).items():
@@ -164,13 +165,14 @@ class Holdings:
                 yield other
 
 
-def _why_unwilling(claim: Claim, other: Claim, address: IPAddress, pools: Pools) -> str:
-    """Return the end of a sentence that says why two Services have not agreed to share an address; "" if they have.
+def _why_not_agreed(claim: Claim, other: Claim, address: IPAddress, pools: Pools) -> str:
+    """Return why two Services have not agreed to share an address, as the end of a sentence. "" if they have.
 
-    Across namespaces an equal key is not enough, because two tenants may install the same chart.
+    Across namespaces an equal sharing key is not enough, because two tenants may install the same chart.
     """
-    namespace, has_key = claim.key[0], bool(claim.sharing_key) and claim.sharing_key == other.sharing_key
-    if other.key[0] != namespace:
+    namespace = claim.namespace
+    has_key = bool(claim.sharing_key) and claim.sharing_key == other.sharing_key
+    if other.namespace != namespace:
         if has_key and address in claim.pinned:
             return ""
         return ", of another namespace" + ("; both need the same allow-shared-ip" if claim.sharing_key else "")
@@ -181,15 +183,15 @@ def _why_unwilling(claim: Claim, other: Claim, address: IPAddress, pools: Pools)
     return "" if pools.is_shared(namespace) else f"; allow-share-{namespace}: true would let both have it"
 
 
-def _why_apart(claim: Claim, other: Claim, interface: str) -> str:
+def _why_incompatible(claim: Claim, other: Claim, interface: str) -> str:
     """Return why two Services cannot share an address, "" if they can.
 
-    :param interface: the device of Services that name none.
+    :param interface: the interface of Services that name none.
     """
     if both := sorted(set(claim.ports) & set(other.ports)):
         protocol, number = both[0]
         return f"which has port {number}/{protocol}, too"
-    has_same_pods = claim.key[0] == other.key[0] and claim.selector and claim.selector == other.selector
+    has_same_pods = claim.namespace == other.namespace and claim.selector and claim.selector == other.selector
     if (claim.is_local or other.is_local) and not has_same_pods:
         return "and under externalTrafficPolicy Local only Services with the same selector share an address"
     if len({claim.interface or interface, other.interface or interface} - {"", "auto"}) > 1:

@@ -1,4 +1,4 @@
-"""Sums up the pools: how much of each is in use, and by which Services. Pure."""
+"""Sums up the pools: how much of each is in use, and by which Services. No I/O."""
 
 from __future__ import annotations
 
@@ -50,11 +50,13 @@ class Renumbering:
 
 @frozen(kw_only=True)
 class Overview:
-    """All pools.
+    """The state of all pools, for `kubevip pools`.
 
-    `outside` are addresses that were given and are in no pool any more; `others` those of the pools that a node or
-    another load balancer has, with that user; `waiting` the Services without an address, and why; `changes` the
-    addresses that a cloud provider would take away; `differences` what MetalLB does otherwise with these objects.
+    :param outside: allocated addresses that are no longer in any pool.
+    :param others: addresses in the pools that a node or another load balancer uses, each with its user.
+    :param waiting: the Services without an address, each with the reason.
+    :param changes: the addresses that a cloud provider would take away.
+    :param differences: where MetalLB would behave differently with these objects.
     """
 
     pools: tuple[PoolUse, ...]
@@ -74,7 +76,7 @@ def overview(allocator: Allocator) -> Overview:
     claims = sorted(allocator.claims.values(), key=lambda claim: claim.key)
     for claim in claims:
         for address in claim.current:
-            candidates = (*allocator.pools.open_to(claim.key[0], claim.labels), *pools.values())
+            candidates = (*allocator.pools.open_to(claim.namespace, claim.labels), *pools.values())
             found = next((pool for pool in candidates if _has(pool, address)), None)
             (uses[found.key] if found is not None else outside).append(Use(address=address, claim=claim))
     taken = {

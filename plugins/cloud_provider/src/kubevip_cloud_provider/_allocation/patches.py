@@ -1,6 +1,6 @@
 """Makes the patch that writes a decision into its Service.
 
-Pure. It is a patch of `services/status`, which may change annotations and finalizers, too, but not the specification;
+No I/O. It is a patch of `services/status`, which may change annotations and finalizers, too, but not the specification;
 Kubernetes' own service controller writes its finalizer that way. The patch names the version of the Service that it was
 made from, so that the server refuses one that is out of date. It never changes an annotation that a user wrote, and
 adds no finalizer: a Service can be deleted while kubevip is away.
@@ -48,7 +48,7 @@ def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
     """Return the changes of the annotations."""
     claim = outcome.claim
     interface = (claim.interface or outcome.interface) if outcome.addresses else ""
-    # A device that stands in kube-vip's annotation stays there: nodes of an earlier release look nowhere else.
+    # An interface that is already in kube-vip's annotation stays there, because earlier releases read only that one.
     is_named = annotates or bool(claim.named_interface)
     changes: dict[str, str | None] = {}
     for name, value, wanted in (
@@ -64,8 +64,8 @@ def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
 def _finalizers(outcome: Outcome) -> tuple[str, ...]:
     """Return the finalizers that a Service should have.
 
-    That of an earlier release goes at once. That of another cloud provider goes with the address: the provider may
-    still run, and would write it again.
+    A finalizer from an earlier kubevip release is removed at once. Another cloud provider's finalizer is removed only
+    together with the address, because that provider may still run and would add the finalizer again.
     """
     claim = outcome.claim
     if outcome.addresses and FINALIZER not in claim.written:
@@ -74,8 +74,9 @@ def _finalizers(outcome: Outcome) -> tuple[str, ...]:
 
 
 def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:
-    """Return the conditions that a Service should have. A new allocation answers the condition `IN_USE`."""
-    claim, before = outcome.claim, outcome.claim.condition
+    """Return the conditions that a Service should have. A new allocation removes the condition `IN_USE`."""
+    claim = outcome.claim
+    before = outcome.claim.condition
     others = tuple(it for it in claim.conditions if it.get("type") not in (ALLOCATED, IN_USE, OF_NODES))
     if not claim.is_served:
         return others

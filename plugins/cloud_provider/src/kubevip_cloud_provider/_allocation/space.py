@@ -41,7 +41,8 @@ class Space:
 
     def _search(self, ranges: tuple[AddressRange, ...], version: int) -> Iterator[IPAddress]:
         """Yield the first free address again and again until it is taken, then the next one."""
-        taken, step = self._taken[version], -1 if self._is_descending else 1
+        taken = self._taken[version]
+        step = -1 if self._is_descending else 1
         for found in ranges[::step]:
             if found.version == version:
                 for number in range(int(found.first), int(found.last) + 1)[::step]:
@@ -50,9 +51,9 @@ class Space:
 
 
 def _is_skipped(number: int, version: int) -> bool:
-    """Return whether an address is given on request only.
+    """Return whether an address is allocated only on explicit request.
 
-    Some equipment refuses an IPv4 address that ends in .0 or .255. An IPv6 address that ends in 64 zeros belongs to
-    each router of its subnet as well (RFC 4291 2.6.1).
+    Some equipment refuses an IPv4 address that ends in .0 or .255. An IPv6 address that ends in 64 zero bits is the
+    anycast address of the subnet's routers (RFC 4291 2.6.1).
     """
     return number & 0xFF in (0, 0xFF) if version == 4 else number & (2**64 - 1) == 0

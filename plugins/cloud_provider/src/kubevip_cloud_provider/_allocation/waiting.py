@@ -17,9 +17,9 @@ Goal = tuple[str, int]
 
 
 class Waiting:
-    """The waiting Services, by the address or pool that they wait for.
+    """The Services that wait for an address, indexed by the address or the pool that they wait for.
 
-    A Service that waits for several addresses or pools is woken by the first.
+    A Service that waits for several addresses or pools is woken as soon as any of them is available.
     """
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class Waiting:
             self._for_address.setdefault(address, {})[claim.key] = None
 
     def forget(self, key: Key) -> None:
-        """Note that a Service waits for nothing; its places in queues are passed over when their turn comes."""
+        """Record that a Service no longer waits. Its entries stay in the queues, and are skipped later."""
         self._goals.pop(key, None)
         for address in self._addresses.pop(key, ()):
             keys = self._for_address[address]

@@ -1,4 +1,4 @@
-"""The cloud provider: follows the cluster, decides, writes."""
+"""Runs the cloud provider: watches the cluster, lets the allocator decide, and writes the results into Services."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from anyio import CapacityLimiter, Event, create_task_group, current_time, sleep
 from kubevip import Backoff, Health, Level, Severity
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._cluster.lists import Lists
-from kubevip_cloud_provider._cluster.reservations import Overtaken, Reservations
+from kubevip_cloud_provider._cluster.reservations import Reservations, StaleView
 from kubevip_cloud_provider._cluster.service_writer import ServiceWriter
 from kubevip_cloud_provider._cluster.view import View
 from kubevip_k8s import ApiError, EventWriter, Notice, Retries, fields, may_concern_one_object
@@ -30,26 +30,27 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.cloud-provider")
 
 CONTROLLER = "kubevip.io/cloud-provider"
-#: So many Services are decided on at a time, and reserve their addresses with one request.
-MOST_AT_ONCE = 50
-#: So many Services are written to at a time.
-MOST_REQUESTS = 10
+#: The number of Services in one batch. A batch reserves its addresses with one request.
+MAX_AT_ONCE = 50
+#: This many Services are written to at a time.
+MAX_REQUESTS = 10
 #: Changes that come together are decided on together.
 GATHER_SECONDS = 0.02
 #: The interval of work that can wait: lists of namespaces, and Services that had changed when they were written to.
 CATCH_UP_SECONDS = 1.0
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
+FIRST_PAUSE_SECONDS = 0.5
+LONGEST_PAUSE_SECONDS = 30.0
 HEALTH_SECONDS = 1.0
 
-#: How often to look whether this process has taken over the announcing from a kube-vip.
+#: How often to check whether this process has replaced a kube-vip as the announcer of the Services.
 KUBE_VIP_SECONDS = 10.0
 
 
 class CloudProvider:
-    """Gives Services their addresses. Any number of providers may run at once, but a single one has less to do.
+    """Allocates addresses to Services. Several providers may safely run at once, but a single one is more efficient.
 
-    :param node: the node that reports.
-    :param status: returns the status of this process, which says whether it announces Services itself.
+    :param node: the node that is named in Events.
+    :param status: returns the status of this process, which shows whether the process announces Services itself.
     """
 
     def __init__(
@@ -61,7 +62,10 @@ class CloudProvider:
         rng: Random,
         status: Callable[[], Awaitable[Mapping[str, object]]] | None = None,
     ) -> None:
-        self._api, self._config, self._rng, self._status = api, config, rng, status
+        self._api = api
+        self._config = config
+        self._rng = rng
+        self._status = status
         self._events = EventWriter(api, controller=CONTROLLER, node=node)
         self._reservations = Reservations(api, config.namespace)
         self._services = ServiceWriter(api, self._events)
@@ -102,9 +106,10 @@ class CloudProvider:
                     await sleep(backoff.next(self._rng.random()))
                     continue
                 backoff.reset()
-                self._allocator, self._services.annotates = Allocator(reserved), await self._annotates()
+                self._services.annotates = await self._annotates()
+                self._allocator = Allocator(reserved)
                 why = await self._serve(self._allocator)
-                log.info("reading all Services anew: %s", why)
+                log.info("reading all Services again: %s", why)
                 await sleep(FIRST_PAUSE_SECONDS * self._rng.random())
 
     async def _annotates(self) -> bool:
@@ -113,7 +118,7 @@ class CloudProvider:
             return bool(self._config.annotate)
         services = fields.objects(await self._status(), "services")
         sources = [it for it in services if (it.get("kind"), it.get("provider")) == ("source", "k8s")]
-        # One that has no detail has not opened yet, and cannot know.
+        # A source without `detail` has not opened yet, so it may still have to wait for a kube-vip.
         return all(fields.inner(it, "detail").get("waits_for_kube_vip", not it.get("detail")) for it in sources)
 
     async def _end_with_kube_vip(self, serving: CancelScope) -> None:
@@ -123,10 +128,11 @@ class CloudProvider:
         serving.cancel()
 
     async def _serve(self, allocator: Allocator) -> str:
-        """Give addresses until all Services have to be read anew; return the reason."""
+        """Allocate addresses until all Services have to be read again. Return the reason."""
         view = self._view = View(self._api, self._config, allocator, self._rng)
         lists = Lists(self._api, view, allocator)
-        self._retries, self._postponed = Retries(self._rng), {}
+        self._retries = Retries(self._rng)
+        self._postponed = {}
         why = "no kube-vip needs its annotations any more"
         async with create_task_group() as tg:
             if self._services.annotates and self._config.annotate is None:
@@ -135,13 +141,13 @@ class CloudProvider:
             tg.start_soon(self._retries.run, partial(self._write_again, lists))
             tg.start_soon(self._catch_up, view, lists, allocator)
             try:
-                await self._give(view, lists, allocator)
-            except Overtaken as error:
+                await self._allocate_forever(view, lists, allocator)
+            except StaleView as error:
                 why = str(error)
             tg.cancel_scope.cancel()
         return why
 
-    async def _give(self, view: View, lists: Lists, allocator: Allocator) -> None:
+    async def _allocate_forever(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Decide and write after each change.
 
         :raises Overtaken: another provider gives addresses, too.
@@ -151,7 +157,7 @@ class CloudProvider:
             await view.changed.wait()
             await sleep(GATHER_SECONDS)
             view.changed = Event()
-            while view.is_loaded and (outcomes := allocator.settle(MOST_AT_ONCE)):
+            while view.is_loaded and (outcomes := allocator.settle(MAX_AT_ONCE)):
                 try:
                     if allocator.has_new_reservations:
                         await self._reservations.write(allocator.reserved)
@@ -168,7 +174,9 @@ class CloudProvider:
                     backoff.reset()
 
     async def _unlist_deleted(self, view: View, lists: Lists) -> None:
-        """Take deleted Services out of the lists before others get their addresses: two namespaces would hold them.
+        """Remove deleted Services from the lists before their addresses are reused.
+
+        Otherwise two namespaces would hold the same address.
 
         :raises ApiError: the server fails for all lists.
         """
@@ -186,7 +194,7 @@ class CloudProvider:
 
         :raises ApiError: the server fails for all Services; some outcomes may be written.
         """
-        limiter = CapacityLimiter(MOST_REQUESTS)
+        limiter = CapacityLimiter(MAX_REQUESTS)
         errors: list[ApiError] = []
 
         async def write(outcome: Outcome) -> None:
@@ -220,12 +228,12 @@ class CloudProvider:
         claim = outcome.claim
         if self._config.entries and claim.given and outcome.addresses != claim.given:
             # an address that is to be free must be gone from the list before: else two namespaces would hold it
-            await lists.write(claim.key[0])
+            await lists.write(claim.namespace)
         if not await self._services.write(outcome):
             self._outdated.add(claim.key)
 
     async def _catch_up(self, view: View, lists: Lists, allocator: Allocator) -> None:
-        """Look again at Services that had changed when they were written to, and write lists that are out of date."""
+        """Retry the Services whose write had a conflict, and write the namespaces' lists that are out of date."""
         while True:
             await sleep(CATCH_UP_SECONDS)
             if allocator.retry_skipped(current_time()):
@@ -248,7 +256,8 @@ class CloudProvider:
 
     async def _report(self, report: Callable[[Health], None]) -> None:
         """Report each change of the agent's health, and new problems of the pools."""
-        reported, problems = Health(), frozenset[str]()
+        reported = Health()
+        problems = frozenset[str]()
         while True:
             await sleep(HEALTH_SECONDS)
             health = Health(level=Level.DEGRADED, reason=self.problem) if self.problem else Health()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from anyio import Lock
 
-from kubevip_cloud_provider._allocation.entries import KEY, MOST_ENTRIES, NAME, PROVIDER, entries_text
+from kubevip_cloud_provider._allocation.entries import KEY, MAX_ENTRIES, NAME, PROVIDER, entries_text
 from kubevip_k8s import (
     CONFIG_MAPS,
     MERGE_PATCH,
@@ -29,15 +29,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.cloud-provider")
 
 REQUEST_SECONDS = 10.0
-#: The most attempts to write a list that another writer keeps changing.
-MOST_ATTEMPTS = 5
+#: The maximum number of attempts to write a list that another writer keeps changing.
+MAX_ATTEMPTS = 5
 
 
 class Lists:
     """The ConfigMaps of all namespaces that have Services with addresses."""
 
     def __init__(self, api: Api, view: View, allocator: Allocator) -> None:
-        self._api, self._view, self._allocator = api, view, allocator
+        self._api = api
+        self._view = view
+        self._allocator = allocator
         self._locks: defaultdict[str, Lock] = defaultdict(Lock)
         self._written: dict[str, str] = {}
         """By namespace: the newest version that this process knows, until the watch shows it."""
@@ -65,9 +67,9 @@ class Lists:
             config_map = await self._read(namespace)
             self._written[namespace] = version_of(config_map)
         given = self._allocator.given_in(namespace)
-        is_long = sum(len(addresses) * len(claim.ports) for claim, addresses in given) > MOST_ENTRIES
-        warning = f"it has room for {MOST_ENTRIES} ports, and the oldest Services come first" if is_long else ""
-        for _ in range(MOST_ATTEMPTS):
+        is_long = sum(len(addresses) * len(claim.ports) for claim, addresses in given) > MAX_ENTRIES
+        warning = f"it has room for {MAX_ENTRIES} ports, and the oldest Services come first" if is_long else ""
+        for _ in range(MAX_ATTEMPTS):
             text = entries_text(config_map or {}, given)
             if text is None:
                 break

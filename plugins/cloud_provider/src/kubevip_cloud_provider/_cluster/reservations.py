@@ -1,9 +1,9 @@
-"""Makes sure that two cloud providers never give one address to two Services, even if both believe to be the only one.
+"""Prevents two cloud providers from giving one address to two Services, even if each believes that it runs alone.
 
-Each Service is an object of its own, so two writers that give one address to two of them would not notice each other.
-So an address is first reserved in one object that all write, the ConfigMap `kubevip-reservations`, and only if no other
-provider has written there since this process read it. A process that finds such a write reads all Services anew. A
-reservation is dropped when the address stands in the status of its Service, where every new reader finds it.
+Services are separate objects, so two providers that write the same address into different Services get no conflict. So
+a provider first reserves the address in one common object, the ConfigMap `kubevip-reservations`. That write succeeds
+only if no other provider has written the ConfigMap since this process read it. After a conflict, the provider reads all
+Services again. A reservation is dropped once the address is in the Service's status, where every new reader finds it.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_k8s import Api, JsonObject
 
-NAME, KEY = "kubevip-reservations", "addresses"
+NAME = "kubevip-reservations"
+KEY = "addresses"
 REQUEST_SECONDS = 10.0
 
 
-class Overtaken(Exception):
+class StaleView(Exception):
     """Another process has reserved addresses since, or may have: this node's view of the Services is out of date."""
 
 
@@ -47,7 +48,8 @@ class Reservations:
     """
 
     def __init__(self, api: Api, namespace: str) -> None:
-        self._api, self._namespace = api, namespace
+        self._api = api
+        self._namespace = namespace
         self._metadata: JsonObject = {}
 
     async def read(self) -> Mapping[str, tuple[IPAddress, ...]]:
@@ -60,7 +62,7 @@ class Reservations:
         try:
             found = await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
         except NotFound:
-            pass  # where the rights permit, the first reservation creates the ConfigMap
+            pass  # the first reservation creates the ConfigMap, if that is permitted
         self._metadata = as_mapping(found.get("metadata"))
         return _addresses(fields.text(found, "data", KEY))
 
@@ -73,22 +75,24 @@ class Reservations:
         """
         text = json.dumps({uid: [str(address) for address in addresses] for uid, addresses in reserved.items()})
         metadata = {**self._metadata, "namespace": self._namespace, "name": NAME}  # with the manifest's labels
-        method, path = "POST", CONFIG_MAPS.path(self._namespace)
+        method = "POST"
+        path = CONFIG_MAPS.path(self._namespace)
         if self._metadata:
-            method, path = "PUT", CONFIG_MAPS.path(self._namespace, NAME)
+            method = "PUT"
+            path = CONFIG_MAPS.path(self._namespace, NAME)
         body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {KEY: text}}
         try:
             found = await self._api.request(method, path, body=body, timeout_seconds=REQUEST_SECONDS)
         except (AlreadyExists, Conflict, NotFound) as error:
-            raise Overtaken("another cloud provider gives addresses as well") from error
+            raise StaleView("another cloud provider gives addresses as well") from error
         except Unreachable as error:
-            raise Overtaken(f"it is not known whether addresses were reserved: {error}") from error
+            raise StaleView(f"it is not known whether addresses were reserved: {error}") from error
         except Forbidden as error:
             if self._metadata:
                 raise
             await self.read()
             if self._metadata:
-                raise Overtaken(f"ConfigMap {NAME} is there again") from error
+                raise StaleView(f"ConfigMap {NAME} is there again") from error
             missing = f"ConfigMap {self._namespace}/{NAME} is missing; apply the manifest again"
             raise ApiError(f"{missing}: {error}") from error
         self._metadata = as_mapping(found.get("metadata"))

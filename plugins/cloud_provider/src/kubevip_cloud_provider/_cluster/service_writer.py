@@ -29,10 +29,11 @@ REQUEST_SECONDS = 10.0
 
 
 class ServiceWriter:
-    """Writes to Services, each from the version that the decision was made on: a newer one is decided on again."""
+    """Patches Services. A patch applies only to the version that the decision was based on."""
 
     def __init__(self, api: Api, events: EventWriter) -> None:
-        self._api, self._events = api, events
+        self._api = api
+        self._events = events
         self.annotates = False
         """Whether the addresses are also written into kube-vip's annotation."""
 
@@ -70,7 +71,8 @@ class ServiceWriter:
 
     def _report_outcome(self, outcome: Outcome, *, is_written: bool) -> None:
         """Report the addresses that a Service was given, and its problem; each once."""
-        claim, addresses = outcome.claim, show_addresses(outcome.addresses)
+        claim = outcome.claim
+        addresses = show_addresses(outcome.addresses)
         if is_written and claim.in_use:
             note = f"another machine answers for {show_addresses(claim.in_use)}; take it out of the pool"
             log.warning("Service %s: %s", claim.name, note)
@@ -86,7 +88,8 @@ class ServiceWriter:
             self._send_event(outcome, reason, outcome.problem, is_warning=True)
 
     def _send_event(self, outcome: Outcome, reason: str, note: str, *, is_warning: bool) -> None:
-        (namespace, name), uid = outcome.claim.key, outcome.claim.uid
+        (namespace, name) = outcome.claim.key
+        uid = outcome.claim.uid
         about = {"metadata": {"namespace": namespace, "name": name, "uid": uid}}
         self._events.send(Notice(about=about, kind=SERVICES.kind, reason=reason, note=note, is_warning=is_warning))
 

@@ -34,24 +34,25 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api, Change, JsonObject, Key
     from kubevip_k8s.pools import Pools
 
-#: So many Services are loaded in one go, about a millisecond of work; then other tasks run.
+#: This many Services are loaded in one go, about a millisecond of work; then other tasks run.
 SLICE = 50
-#: An address that another machine answers for is skipped for so long.
+#: An address that another machine answers for is skipped for this long.
 SKIP_SECONDS = 300.0
 
 
 class View:
-    """Copies of the objects that the allocator needs. The allocator gets the complete copies, then each change.
+    """Cached copies of the objects that the allocator needs. It gets the complete lists first, then each change.
 
-    `changed` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces
-    whose list of addresses may be out of date; the lists of those in `shrunk` may have an address that is free.
+    Every change sets `changed`; the task that waits for it replaces it with a new event. `dirty` has the namespaces
+    whose list of addresses may be out of date. `shrunk` has those whose list may still contain a freed address.
     """
 
     def __init__(self, api: Api, config: CloudProviderConfig, allocator: Allocator, rng: Random) -> None:
         self.changed = Event()
         self.dirty: set[str] = set()
         self.shrunk: set[str] = set()
-        self._config, self._allocator = config, allocator
+        self._config = config
+        self._allocator = allocator
         self.is_loaded = False
         """Whether the allocator has all objects."""
         self._is_loading = False
@@ -60,7 +61,7 @@ class View:
         self._nodes = Reflector(api, NODES, keep=_addresses_of_node, rng=rng)
         self._pool_maps = PoolMaps(api, config, rng)
         self._has_pools = Latest(False)
-        # optional, because manifests grant the rights to the lists on request only
+        # optional, because manifests allow access to the lists only on request
         self._lists = Reflector(
             api,
             CONFIG_MAPS,
@@ -118,7 +119,7 @@ class View:
         elif before := self._listed_before.get(claim.uid):
             claim = evolve(claim, before=before)
         if claim.in_use and claim.interface not in ("", "auto", self._allocator.pools.interface_of(key[0])):
-            claim = evolve(claim, in_use=())  # a Pod behind the device could answer for every address of the pool
+            claim = evolve(claim, in_use=())  # a Pod behind the interface could answer for every address of the pool
         for address in claim.in_use:
             self._allocator.skip_address(address, until=current_time() + SKIP_SECONDS)
         self._allocator.set_claim(key, claim)

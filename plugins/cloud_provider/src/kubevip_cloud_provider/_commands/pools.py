@@ -68,7 +68,7 @@ def run_pools(args: argparse.Namespace) -> int:
             entries=False,
             context=args.context,
         )
-        found = run(_ask, evolve(config, kubeconfig=find_kubeconfig(args)))
+        found = run(_fetch_overview, evolve(config, kubeconfig=find_kubeconfig(args)))
     except (KubevipError, ValueError) as error:
         print(f"kubevip pools: {error}", file=sys.stderr)
         return 1
@@ -79,15 +79,18 @@ def run_pools(args: argparse.Namespace) -> int:
     return 0
 
 
-async def _ask(config: CloudProviderConfig) -> Overview:
-    allocator, is_loaded, problem = Allocator(), False, ""
+async def _fetch_overview(config: CloudProviderConfig) -> Overview:
+    allocator = Allocator()
+    is_loaded = False
+    problem = ""
     async with open_api(config.access) as api, create_task_group() as tg:
         view = View(api, config, allocator, Random())
         tg.start_soon(view.run)
         with move_on_after(ANSWER_SECONDS):
             while not view.is_loaded and not view.problem:
                 await sleep(0.01)
-        is_loaded, problem = view.is_loaded, view.problem
+        is_loaded = view.is_loaded
+        problem = view.problem
         tg.cancel_scope.cancel()
     if not is_loaded:
         raise ApiError(problem or f"the API server has not answered for {ANSWER_SECONDS:g} s")

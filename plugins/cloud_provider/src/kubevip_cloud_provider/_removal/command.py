@@ -36,10 +36,10 @@ if TYPE_CHECKING:
 
 REQUEST_SECONDS = 30.0
 PAGE_OBJECTS = 250
-#: The most attempts on an object that another program keeps changing.
-MOST_ATTEMPTS = 5
+#: The maximum number of attempts on an object that another program keeps changing.
+MAX_ATTEMPTS = 5
 
-#: The server records this name for the fields that stay. Under kubevip's own a later installation would remove them.
+#: The field manager of the fields that remain. If it were "kubevip", a later installation would remove them.
 _MANAGER = "kubevip-uninstall"
 _DAEMON_SETS = Resource(group="apps", plural="daemonsets", kind="DaemonSet")
 #: The workloads of the manifests for Services. Any other manifest serves them only if it has a ClusterRole.
@@ -76,7 +76,9 @@ class Removal:
     """One pass over a cluster. It can be repeated, and an object that the server refuses stops no other."""
 
     def __init__(self, api: Api, *, keeps_addresses: bool, is_dry: bool) -> None:
-        self._api, self._keeps_addresses, self._is_dry = api, keeps_addresses, is_dry
+        self._api = api
+        self._keeps_addresses = keeps_addresses
+        self._is_dry = is_dry
         self._changed = self._refused = 0
 
     async def run(self) -> int:
@@ -98,7 +100,7 @@ class Removal:
         return 1 if self._refused else 0
 
     async def _refuse_while_installed(self) -> None:
-        """Refuse while Pods could hold addresses: without their Lease, another holder would begin beside them."""
+        """Refuse to run while Pods could hold addresses, because deleting their Lease would cause a split brain."""
         for resource, selector in (
             (_DAEMON_SETS, _FOR_SERVICES),
             (_ROLES, "app.kubernetes.io/name=kubevip"),
@@ -134,9 +136,10 @@ class Removal:
     async def _clean(
         self, resource: Resource, found: JsonObject, clean: Callable[[JsonObject], Awaitable[str]]
     ) -> None:
-        """Call `clean`, which returns what it did; after a conflict with the newer version."""
-        name, path = _name(resource, found), resource.path(*key_of(found))
-        for attempt in range(1, MOST_ATTEMPTS + 1):
+        """Call `clean` and print what it did. After a conflict, retry with the newer version of the object."""
+        name = _name(resource, found)
+        path = resource.path(*key_of(found))
+        for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 now = found if attempt == 1 else await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
                 if done := await clean(now):
@@ -145,16 +148,18 @@ class Removal:
             except NotFound:
                 pass
             except Refused as error:
-                if isinstance(error, Conflict) and attempt < MOST_ATTEMPTS:
+                if isinstance(error, Conflict) and attempt < MAX_ATTEMPTS:
                     continue
                 self._refused += 1
                 print(f"kubevip uninstall: {name}: {error}", file=sys.stderr)
             return
 
     async def _clean_service(self, service: JsonObject) -> str:
-        key, is_changed = key_of(service), False
+        key = key_of(service)
+        is_changed = False
         if not self._keeps_addresses and (patch := traces.spec_patch(service)) is not None:
-            service, is_changed = await self._patch(SERVICES.path(*key), patch) or service, True
+            service = await self._patch(SERVICES.path(*key), patch) or service
+            is_changed = True
         if (patch := traces.status_patch(service, keeps_addresses=self._keeps_addresses)) is not None:
             await self._patch(SERVICES.path(*key, "status"), patch)
         return "cleaned" if is_changed or patch is not None else ""

@@ -29,7 +29,7 @@ from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, condition_of,
 if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
 
-#: The source's note of the addresses that it wrote into the status: "ADDRESS,... SOURCE".
+#: The annotation in which the source records the addresses that it wrote into the status: "ADDRESS,... SOURCE".
 STATUS_WRITTEN = "kubevip.io/status-written"
 #: The Leases that the manifests for Services name, in any namespace.
 _LEASES = ("plndr-svcs-lock", "plunder-lock", "kubevip-cloud-provider")
@@ -106,7 +106,8 @@ def _is_status_ours(service: JsonObject) -> bool:
 
 def is_left_lease(lease: JsonObject) -> bool:
     """Return whether a Lease was kubevip's for Services, and no other program has taken it."""
-    holder, metadata = text(lease, "spec", "holderIdentity"), inner(lease, "metadata")
+    holder = text(lease, "spec", "holderIdentity")
+    metadata = inner(lease, "metadata")
     if holder == RAFT_HOLDER:
         return True
     is_for_services = text(metadata, "name") in _LEASES or text(metadata, "labels", SCOPE_LABEL) in _LEASES
@@ -114,7 +115,7 @@ def is_left_lease(lease: JsonObject) -> bool:
 
 
 def is_renewed(lease: JsonObject, now: datetime) -> bool:
-    """Return whether a kubevip still elects by a Lease for Services, as `kubevip manager` does in others' manifests."""
+    """Return whether a running kubevip, such as `kubevip manager`, still renews a Lease for Services."""
     is_for_one_service = text(lease, "metadata", "name").startswith("kubevip-")
     is_ours = is_left_lease(lease) or (is_for_one_service and is_all_ours(lease))
     if not is_ours or text(lease, "spec", "holderIdentity") in ("", RAFT_HOLDER):

@@ -1,1 +1,1 @@
-"""Requests, timers, reports to groups, last will."""
+"""The I/O of the election: requests, timers, reports to groups, and the cleanup action."""

@@ -18,17 +18,20 @@ REQUEST_SECONDS = RETRY_SECONDS = 5.0
 
 
 class DrainedAnnotation:
-    """Reads and writes the annotation. Where each group has a Lease, the one whose name comes first carries it."""
+    """Reads and writes the annotation. If each group has its own Lease, the first Lease by name has the annotation."""
 
     def __init__(self, api: Api, namespace: str, drained: DrainedBackends) -> None:
-        self._api, self._namespace, self._drained = api, namespace, drained
+        self._api = api
+        self._namespace = namespace
+        self._drained = drained
         self._carrier: str | None = None
         self._stored: Latest[str | None] = Latest(None)
 
     def apply_lease(self, name: str, lease: JsonObject | None) -> None:
         """Record the watch's state of a Lease; None: it is gone."""
         if lease is not None and name <= (self._carrier or name):
-            self._carrier, text = name, str(annotations_of(lease).get(ANNOTATION, ""))
+            text = str(annotations_of(lease).get(ANNOTATION, ""))
+            self._carrier = name
             if text != self._stored.value:
                 self._stored.set(text)
         elif name == self._carrier:
@@ -40,7 +43,8 @@ class DrainedAnnotation:
         await self._drained.keep_in(self._stored, self._write)
 
     async def _write(self, text: str) -> None:
-        path, patch = LEASES.path(self._namespace, self._carrier), {"metadata": {"annotations": {ANNOTATION: text}}}
+        path = LEASES.path(self._namespace, self._carrier)
+        patch = {"metadata": {"annotations": {ANNOTATION: text}}}
         try:
             await self._api.request(
                 "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS

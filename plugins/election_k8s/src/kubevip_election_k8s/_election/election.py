@@ -1,4 +1,4 @@
-"""The election that the core uses: it stands for the Lease of each group that the core stands for."""
+"""The `k8s` election as the core sees it: maps each group to its Leases, and runs one elector for each Lease."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from anyio.abc import TaskGroup
 from kubevip import Candidacy, Host
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._config import LeaseConfig, Scope
+from kubevip_election_k8s._election.cleanup_action import Access, CleanupAction
 from kubevip_election_k8s._election.drained import DrainedAnnotation
 from kubevip_election_k8s._election.elector import Elector
 from kubevip_election_k8s._election.groups import Clock
-from kubevip_election_k8s._election.last_will import Access, LastWill
-from kubevip_election_k8s._election.pace import Pace
-from kubevip_election_k8s._election.several import stand_for_all
+from kubevip_election_k8s._election.multi_lease import campaign_for_all
+from kubevip_election_k8s._election.rate_limit import RateLimiter
 from kubevip_election_k8s._election.watch import LeaseWatch
 from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_election_k8s._lease.leftovers import Leftovers
@@ -32,25 +32,25 @@ from kubevip_k8s.options import parse_lease_name
 logger = logging.getLogger("kubevip.lease")
 
 #: The interval of the search for Leases of groups that are gone; stretched by up to two.
-CLEAR_UP_SECONDS = 60.0
+CLEANUP_SECONDS = 60.0
 
-#: So many problems are shown in `status`.
-MOST_PROBLEMS = 3
+#: This many problems are shown in `status`.
+MAX_PROBLEMS = 3
 
-#: How long a node may take to acquire the Leases that it can renew, before it warns that there are more.
+#: A node warns of too many Leases only if the rate limiter still refuses Leases after this time.
 SETTLE_SECONDS = 10.0
 
-#: When no Lease has been refused for so long, the API bears them all again.
+#: The overload is over when the rate limiter has refused no Lease for this long.
 ROOM_SECONDS = 60.0
 
-#: The namespace of the kubelets' heartbeats.
+#: The namespace of the Leases that kubelets use as heartbeats.
 NODE_LEASES = "kube-node-lease"
 
 #: Random bits that make an identity unique: after the loss of the state directory the incarnations begin at one again.
 UNIQUE_BITS = 40
 
-#: By state folder, node and Lease, the last terms that this process reported: an election that is opened again must not
-#: repeat them.
+#: The last terms that this process reported, by state directory, node and Lease. An election that is opened again must
+#: not repeat a term.
 _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
@@ -61,21 +61,27 @@ class LeaseElection:
         self, config: LeaseConfig, host: Host, api: Api, tasks: TaskGroup, clock: Clock, access: Access
     ) -> None:
         """Put the parts together; nothing happens before `run`."""
-        self._config, self._api, self._tasks, self._clock, self._node = config, api, tasks, clock, host.node_name
-        self._lease, self._scope, self._timing = config.lease_name, config.scope, config.timing
+        self._config = config
+        self._api = api
+        self._tasks = tasks
+        self._clock = clock
+        self._node = host.node_name
+        self._lease = config.lease_name
+        self._scope = config.scope
+        self._timing = config.timing
         self._leases = tuple(map(parse_lease_name, sorted(set(config.leases))))  # in the order in which they are taken
         self._rng = Random(host.rng.getrandbits(64))
         # Two processes of a node must never renew for each other, nor one for its predecessor.
         self._identity = f"{host.node_name}_{host.incarnation}-{self._rng.getrandbits(UNIQUE_BITS):010x}"
-        self.will = LastWill(host.will, self._identity, access, may_patch=config.may_patch)
+        self.cleanup = CleanupAction(host.will, self._identity, access, may_patch=config.may_patch)
         self._last_terms = _last_terms.setdefault((host.state_dir, host.node_name, config.lease), {})
         self._electors: dict[str, Elector] = {}
         self._scopes: dict[str, CancelScope] = {}
-        self._leftovers, self._drained = (
-            Leftovers(),
-            DrainedAnnotation(api, self._lease.namespace, host.drained_backends),
-        )
-        self._pace, self._overload, self._is_wanted = Pace(clock, self._timing.retry_seconds), "", Event()
+        self._leftovers = Leftovers()
+        self._drained = DrainedAnnotation(api, self._lease.namespace, host.drained_backends)
+        self._limiter = RateLimiter(clock, self._timing.retry_seconds)
+        self._overload = ""
+        self._is_wanted = Event()
         is_named = self._scope is Scope.NAMED
         selector = {
             Scope.LEASE: {"fieldSelector": f"metadata.name={self._lease.name}"},
@@ -102,7 +108,7 @@ class LeaseElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the unique number that the API server gave the Lease; empty until the Lease was read."""
+        """Return the UID of the group's Lease, or nothing until the Lease has been read."""
         elector = self._electors.get(self._key(self._leases_of(group)[0]))
         seen = elector.candidate.seen if elector is not None else None
         return (uid,) if seen is not None and (uid := text(seen.lease, "metadata", "uid")) else ()
@@ -120,21 +126,21 @@ class LeaseElection:
             if self._config.may_patch:
                 tg.start_soon(self._drained.run)
             if self._scope is Scope.SERVICE:
-                tg.start_soon(self._clear_up)
+                tg.start_soon(self._delete_leftovers)
             if self._scope is not Scope.LEASE:
                 tg.start_soon(self._log_overload)
 
     async def _log_overload(self) -> None:
-        """Log once that there are more Leases than the API bears, and once that there is room again."""
+        """Log once when there are more Leases than the API server can renew, and once when that is over."""
         while True:
-            await self._pace.refused.wait_until(bool)
+            await self._limiter.refused.wait_until(bool)
             if not await self._is_refused_within(SETTLE_SECONDS):
                 continue
             held = sum(elector.candidate.is_ours for elector in self._electors.values())
             self._overload = (
-                f"{len(self._electors)} groups want a Lease each, and the API bears {self._pace.most_leases} of this "
-                f"node (an answer takes {self._pace.answer_seconds * 1000:.0f} ms): the node keeps the {held} that it "
-                "holds, and takes no more. Put several addresses into one group, or let raft elect"
+                f"{len(self._electors)} groups want a Lease each, and the API bears {self._limiter.max_leases} of this "
+                f"node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the {held} that "
+                "it holds, and takes no more. Put several addresses into one group, or let raft elect"
             )
             logger.warning("%s", self._overload)
             while await self._is_refused_within(ROOM_SECONDS):
@@ -143,14 +149,14 @@ class LeaseElection:
             logger.info("the API bears the Leases of all %s groups again", len(self._electors))
 
     async def _is_refused_within(self, seconds: float) -> bool:
-        self._pace.refused.set(False)
+        self._limiter.refused.set(False)
         await sleep(seconds)
-        return self._pace.refused.value
+        return self._limiter.refused.value
 
-    async def _clear_up(self) -> None:
+    async def _delete_leftovers(self) -> None:
         """Delete the Leases of groups that are gone, one after the other; if forbidden, log that and leave them."""
         while True:
-            await sleep(CLEAR_UP_SECONDS * self._rng.uniform(1, 2))  # not all nodes at once
+            await sleep(CLEANUP_SECONDS * self._rng.uniform(1, 2))  # not all nodes at once
             for found in tuple(self._leftovers.due(self._clock.now(), self._electors.keys())):
                 path = LEASES.path(self._lease.namespace, found.name)
                 seconds = self._timing.renew_seconds
@@ -166,14 +172,15 @@ class LeaseElection:
                 logger.info("lease=%s deleted: its group is gone", found.name)
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand until cancelled; returns with the Lease released, unless another group still needs it."""
-        await stand_for_all(self._leases_of(candidacy.group), candidacy, self._stand)
+        """Compete for a group until cancelled. Then release its Lease, unless another group still needs the Lease."""
+        await campaign_for_all(self._leases_of(candidacy.group), candidacy, self._campaign_for_lease)
 
-    async def _stand(self, lease: LeaseName, candidacy: Candidacy) -> None:
-        elector, key = self._elector_of(lease), self._key(lease)
+    async def _campaign_for_lease(self, lease: LeaseName, candidacy: Candidacy) -> None:
+        elector = self._elector_of(lease)
+        key = self._key(lease)
         self._is_wanted.set()
         try:
-            await elector.stand(candidacy)
+            await elector.campaign_for(candidacy)
         finally:
             if elector.is_idle and self._scope is not Scope.LEASE and self._electors.get(key) is elector:
                 del self._electors[key]
@@ -193,32 +200,34 @@ class LeaseElection:
         """Return leader, term (as reported, from the Lease's transitions) and problems, JSON-compatible.
 
         With `scope: service` each group has its own leader: `leases` is how many are wanted, `held` how many this node
-        has, and `bearable` how many the API bears of it.
+        has, and `bearable` how many this node can renew.
         """
         electors = tuple(self._electors.values())
-        problems, now = {elector.problem: None for elector in electors if elector.problem}, self._clock.now()
+        problems = {elector.problem: None for elector in electors if elector.problem}
+        now = self._clock.now()
         described: dict[str, object] = {
             "lease": str(self._lease),
             "identity": self._identity,
             "leases": len(electors),
             "warnings": [
                 *_first(list(problems)),
-                *filter(None, (self._overload, self._watch.problem, *self._strangers())),
+                *filter(None, (self._overload, self._watch.problem, *self._warn_of_other_holders())),
             ],
         }
         if isinstance(self._api, CountsAnswers):
             described["answers"] = dict(self._api.answers)
-            described["renewal_ms"] = round(1000 * self._pace.answer_seconds, 1) or None
-            described["renewals"] = self._pace.writes.status()
+            described["renewal_ms"] = round(1000 * self._limiter.answer_seconds, 1) or None
+            described["renewals"] = self._limiter.writes.status()
         if self._scope is not Scope.LEASE:
             described["held"] = sum(elector.candidate.holds(now) for elector in electors)
-            described["bearable"] = self._pace.most_leases
+            described["bearable"] = self._limiter.max_leases
         if self._scope is Scope.LEASE and electors:
             elector = electors[0]
             candidate = elector.candidate
             holds = candidate.holds(now)
+            other_holder = None if candidate.is_ours else candidate.shown_holder
             described |= {
-                "leader": self._node if holds else None if candidate.is_ours else candidate.shown_holder,
+                "leader": self._node if holds else other_holder,
                 "term": elector.term,
                 "lease_seconds_left": round(candidate.valid_until - now, 3) if holds else None,
             }
@@ -229,7 +238,7 @@ class LeaseElection:
             described["waiting"] = f"waiting for the API: {next(iter(problems))}"
         return described
 
-    def _strangers(self) -> Iterator[str]:
+    def _warn_of_other_holders(self) -> Iterator[str]:
         for elector in self._electors.values():
             seen = elector.candidate.seen
             if seen is not None and not elector.candidate.is_ours:
@@ -258,8 +267,8 @@ class LeaseElection:
             rng=self._rng,
             labels={SCOPE_LABEL: scope_label(self._lease)} if self._scope is Scope.SERVICE else {},
             last_terms=self._last_terms,
-            leave_will=self.will.set,
-            pace=self._pace,
+            update_cleanup=self.cleanup.set,
+            limiter=self._limiter,
             is_alone=self._is_alone,
         )
         self._scopes[key] = scope = CancelScope()
@@ -285,8 +294,8 @@ class LeaseElection:
 
 def _first(problems: list[str]) -> list[str]:
     """Return a few problems, and how many more there are: in an outage each of many Leases has its own."""
-    more = len(problems) - MOST_PROBLEMS
-    return [*problems[:MOST_PROBLEMS], f"and {more} more Leases with problems"] if more > 0 else problems
+    more = len(problems) - MAX_PROBLEMS
+    return [*problems[:MAX_PROBLEMS], f"and {more} more Leases with problems"] if more > 0 else problems
 
 
 async def _run_in(scope: CancelScope, elector: Elector) -> None:

@@ -1,7 +1,6 @@
-"""Competes for one Lease: sends the requests that its candidate decides on, and reports to the groups.
+"""Competes for one Lease: sends the requests that `Candidate` decides on, and reports the holder to the groups.
 
-The candidate decides. There is one elector for a Lease, however many groups name it, so a thousand groups
-cost one renewal.
+There is one elector for each Lease, however many groups use the Lease. So a thousand groups cost one renewal.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from attrs import evolve
 from kubevip import Candidacy, Cause, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._election.groups import Candidacies, Clock, GroupReport
-from kubevip_election_k8s._election.pace import Pace
+from kubevip_election_k8s._election.rate_limit import RateLimiter
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Read, Wait, Write
 from kubevip_election_k8s._lease.record import with_annotations, with_labels, write_record
 from kubevip_election_k8s._lease.transfer import Transfer, read_move_request
@@ -43,15 +42,17 @@ logger = logging.getLogger("kubevip.lease")
 #: they ask.
 SPREAD_SECONDS = 0.02
 
-#: A node that cannot serve a single group of the Lease lets all others go first for so long: when no node is fit, one
-#: still holds. A node that is partly fit waits for a part of the second span.
-UNFIT_SECONDS, LESS_FIT_SECONDS = 2.0, 0.2
+#: A node that can serve none of the Lease's groups waits `UNFIT_SECONDS`, so that other nodes go first. It still takes
+#: the Lease if no node is fit. A partly fit node waits for a fraction of `LESS_FIT_SECONDS`.
+UNFIT_SECONDS = 2.0
+LESS_FIT_SECONDS = 0.2
 
 #: Each preferred node has this head start over the next one, up to this rank.
-PREFERENCE_SECONDS, FURTHEST_RANK = 0.05, 4
+PREFERENCE_SECONDS = 0.05
+FURTHEST_RANK = 4
 
-#: The rights that the credentials need.
-RIGHTS = "get, list, watch, create, update and patch"
+#: The RBAC verbs that kubevip needs on Leases.
+VERBS = "get, list, watch, create, update and patch"
 
 
 class Elector:
@@ -68,50 +69,62 @@ class Elector:
         rng: Random,
         labels: dict[str, str],
         last_terms: MutableMapping[str, int],
-        leave_will: Callable[[LeaseName, int | None], None],
-        pace: Pace,
+        update_cleanup: Callable[[LeaseName, int | None], None],
+        limiter: RateLimiter,
         is_alone: Callable[[Elector], bool],
     ) -> None:
-        """Store the arguments; nothing happens before `run`.
+        """Store the arguments. Nothing happens before `run`.
 
-        :param labels: the labels for every Lease that is written here, also for one that another elector created.
-        :param last_terms: by group, the last term that this process has reported.
-        :param leave_will: keeps the last will: at which count of transitions the Lease is ours, None if it is not.
-        :param pace: shared by the electors of a process.
-        :param is_alone: says whether no other elector of the process has a problem: that of many is logged once.
+        :param labels: added to the Lease with every write, even if another elector created the Lease.
+        :param last_terms: the last term that this process has reported for each group.
+        :param update_cleanup: tells the cleanup action the `leaseTransitions` of the Lease while it is ours, else None.
+        :param limiter: shared by the electors of a process.
+        :param is_alone: returns whether no other elector has a problem, so that a common problem is logged only once.
         """
-        self.lease, self.candidate, self.problem = lease, candidate, ""
+        self.lease = lease
+        self.candidate = candidate
+        self.problem = ""
         self._node = node
-        self._api, self._clock, self._rng, self._labels, self._leave_will = api, clock, rng, labels, leave_will
-        self._pace, self._is_alone = pace, is_alone
+        self._api = api
+        self._clock = clock
+        self._rng = rng
+        self._labels = labels
+        self._update_cleanup = update_cleanup
+        self._limiter = limiter
+        self._is_alone = is_alone
         self._candidacies = Candidacies(candidate, node, clock, last_terms)
         self._transfer = Transfer(candidate.identity, node)
         self._count = Latest(0)
         self._changes: Latest[object] = Latest(None)
-        self._resting = Latest(True)
+        self._is_inactive = Latest(True)
         self._campaign_scope: CancelScope | None = None
         self._cause: Cause | None = None
         self._before: str | None = None  # the previous holder's node
-        self._refused_until = -math.inf  # for want of room
-        self._drawn_for, self._spread_seconds = -math.inf, 0.0
+        self._refused_until = -math.inf  # the rate limiter refused the Lease
+        self._drawn_for = -math.inf
+        self._spread_seconds = 0.0
 
     @property
     def is_idle(self) -> bool:
         """Whether no group needs the Lease, and it is not held."""
-        return not self._candidacies and self._resting.value
+        return not self._candidacies and self._is_inactive.value
 
     @property
     def term(self) -> int:
-        """The term that is reported here, or would be by a holder that reports it for the first time; 0 for none."""
+        """The term that this node reports, or else the term that a new holder would report. 0 if there is no Lease."""
         seen = self.candidate.seen
         return self._candidacies.term or (self.candidate.transitions + 1 if seen is not None and seen.record else 0)
 
-    async def stand(self, candidacy: Candidacy) -> None:
-        """Stand for a group until cancelled; the last to leave returns when the Lease is released, or in time."""
+    async def campaign_for(self, candidacy: Candidacy) -> None:
+        """Compete on behalf of a group until cancelled.
+
+        When the last group leaves, this method waits until the Lease is released, for at most the candidacy's grace
+        time.
+        """
         mine = GroupReport(candidacy)
-        cause = self._cause  # a group that comes later has not been without a holder since then
+        cause = self._cause  # a group that is added later did not suffer the outage
         self._candidacies.add(mine, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
-        self._resting.set(False)
+        self._is_inactive.set(False)
         self._count.set(len(self._candidacies))
         fitness = candidacy.fitness.value
         try:
@@ -123,11 +136,11 @@ class Elector:
             self._count.set(len(self._candidacies))
             if not self._candidacies:
                 if self._campaign_scope is None:
-                    self._resting.set(True)
+                    self._is_inactive.set(True)
                 else:
                     self._campaign_scope.cancel()
                 with move_on_after(candidacy.grace_seconds, shield=True):
-                    await self._resting.wait_until(lambda rests: rests or bool(self._candidacies))
+                    await self._is_inactive.wait_until(lambda rests: rests or bool(self._candidacies))
 
     def apply_lease(self, lease: JsonObject | None, version: str, absent_since: float) -> None:
         """Record the Lease as a watch or a list has it, and since when it was absent before."""
@@ -149,7 +162,7 @@ class Elector:
             await self._release()  # a candidacy that comes meanwhile waits for its end
             self._campaign_scope = None
             if not self._candidacies:
-                self._resting.set(True)
+                self._is_inactive.set(True)
 
     async def move(self, to: str) -> None:
         """Move the Lease to node `to`; return when that node holds it.
@@ -174,13 +187,14 @@ class Elector:
 
     async def _campaign(self) -> None:
         while True:
-            known, now = self._changes.value, self._clock.now()
+            known = self._changes.value
+            now = self._clock.now()
             self._report(now)
             if not (self.candidate.may_be_ours or self.candidate.holds(now)):
-                self._pace.dismiss(self.lease)
+                self._limiter.dismiss(self.lease)
             if self.candidate.holds(now) and self._transfer.is_due(self.candidate.seen):
                 until = in_loop_time(self.candidate.valid_until, self._clock.now)
-                self.candidate.let_go()  # first: an event of the watch must not bring it back meanwhile
+                self.candidate.let_go()  # first, so that no watch event makes this node hold again
                 await self._candidacies.withdraw(until)
                 await self._release()
             else:
@@ -188,7 +202,7 @@ class Elector:
                 if isinstance(decision, Write) and decision.acquires and now < self._refused_until:
                     decision = Wait(until=self._refused_until)
                 due = self.candidate.valid_until if self.candidate.holds(now) else math.inf
-                await self._carry_out(decision, now, known, due)
+                await self._execute(decision, now, known, due)
 
     def _decide(self, now: float) -> Decision:
         self._transfer.is_drained = self._candidacies.is_drained
@@ -206,16 +220,17 @@ class Elector:
         """Release the Lease; give up after the renew deadline, when it is about to expire anyway."""
         began = self._clock.now()
         while True:
-            known, now = self._changes.value, self._clock.now()
+            known = self._changes.value
+            now = self._clock.now()
             decision = self.candidate.decide_release(now, self._clock.stamp())
             if decision is None or now - began > self.candidate.timing.renew_seconds:
-                self._leave_will(self.lease, None)
-                self._pace.dismiss(self.lease)
+                self._update_cleanup(self.lease, None)
+                self._limiter.dismiss(self.lease)
                 return
-            await self._carry_out(decision, now, known, -math.inf)
+            await self._execute(decision, now, known, -math.inf)
 
-    async def _carry_out(self, decision: Decision, now: float, known: object, due: float) -> None:
-        """Wait, or send a request when it is its turn; drop the request if the state changed meanwhile.
+    async def _execute(self, decision: Decision, now: float, known: object, due: float) -> None:
+        """Wait, or send a request once the rate limiter allows it. Drop the request if it has become out of date.
 
         :param due: when the answer is needed.
         """
@@ -223,34 +238,34 @@ class Elector:
             with move_on_after(decision.until - now):
                 await self._changes.wait_for_change(known)
             return
-        async with self._pace.turn(due) as turn:
-            if turn.has_waited:
+        async with self._limiter.slot(due) as slot:
+            if slot.has_waited:
                 now = self._clock.now()
                 if self._changes.value is not known or now >= due > -math.inf:
                     return  # the decision is out of date
                 if math.isfinite(due):
                     decision = evolve(decision, timeout_seconds=min(decision.timeout_seconds, due - now))
             if isinstance(decision, Write):
-                if decision.acquires and not self._pace.admit(self.lease):
+                if decision.acquires and not self._limiter.admit(self.lease):
                     self._refused_until = now + self.candidate.timing.retry_seconds
                     return
                 self._note_before(decision, now)
-            turn.is_write = isinstance(decision, Write)
+            slot.is_write = isinstance(decision, Write)
             problem = await self._request(decision)
-            turn.has_failed = bool(problem)
+            slot.has_failed = bool(problem)
         self._log_problem(problem)
 
     def _note_before(self, decision: Write, now: float) -> None:
-        """Note why the Lease is written, and leave the last will: both before the request is sent."""
+        """Record why the Lease is written, and update the cleanup action. Call this before sending the request."""
         if decision.acquires:
             self._note_cause(now)
         elif decision.holds and not self.candidate.holds(now):
             self._note_return(now)
         if decision.holds:
-            self._leave_will(self.lease, decision.record.transitions)
+            self._update_cleanup(self.lease, decision.record.transitions)
 
     def _log_problem(self, problem: str) -> None:
-        """Log a problem, and its end; of many Leases only the first and the last one."""
+        """Log a new problem, or its end. If many Leases have problems, only the first and the last Lease are logged."""
         if problem != self.problem:
             level = logging.WARNING if problem else logging.INFO
             level = level if self._is_alone(self) else logging.DEBUG
@@ -259,7 +274,8 @@ class Elector:
 
     async def _request(self, decision: Read | Write) -> str:
         """Send a request, and pass its outcome to the candidate; return the problem, or ""."""
-        candidate, sent_at = self.candidate, self._clock.now()
+        candidate = self.candidate
+        sent_at = self._clock.now()
         problem = ""
         try:
             lease = await self._send(decision)
@@ -267,11 +283,11 @@ class Elector:
             candidate.apply_cancelled()
             raise
         except (Conflict, AlreadyExists):
-            candidate.apply_conflict(self._clock.now(), self._stretch())
+            candidate.apply_conflict(self._clock.now(), self._draw_jitter())
         except NotFound as error:
             if isinstance(decision, Write) and decision.lease is None:
                 problem = self._explain(error)  # the namespace is missing, not the Lease
-                candidate.apply_failure(self._clock.now(), self._stretch(), is_uncertain=False)
+                candidate.apply_failure(self._clock.now(), self._draw_jitter(), is_uncertain=False)
             else:
                 candidate.apply_read(None, self._clock.now())
         except ApiError as error:
@@ -279,7 +295,7 @@ class Elector:
             asked = error.retry_after_seconds if isinstance(error, TooManyRequests) else None
             is_certain = isinstance(error, Refused) and error.status < 500
             candidate.apply_failure(
-                self._clock.now(), self._stretch(), is_uncertain=not is_certain, at_least_seconds=asked or 0.0
+                self._clock.now(), self._draw_jitter(), is_uncertain=not is_certain, at_least_seconds=asked or 0.0
             )
         else:
             if isinstance(decision, Read):
@@ -289,7 +305,9 @@ class Elector:
         return problem
 
     async def _send(self, decision: Read | Write) -> JsonObject:
-        namespace, name, seconds = self.lease.namespace, self.lease.name, decision.timeout_seconds
+        namespace = self.lease.namespace
+        name = self.lease.name
+        seconds = decision.timeout_seconds
         if isinstance(decision, Read):
             return await self._api.request("GET", LEASES.path(namespace, name), timeout_seconds=seconds)
         if decision.lease is None:
@@ -309,7 +327,7 @@ class Elector:
         if isinstance(error, Unauthorized):
             return f"{error}; the token or certificate has expired, or is for another cluster"
         if isinstance(error, Forbidden):
-            return f"{error}; kubevip needs the rights to {RIGHTS} leases in namespace {self.lease.namespace}"
+            return f"{error}; kubevip needs the rights to {VERBS} leases in namespace {self.lease.namespace}"
         return str(error)
 
     def _delay_seconds(self) -> float:
@@ -318,38 +336,51 @@ class Elector:
         if seen is None or not self._candidacies or (is_successor := self._transfer.is_successor(seen)):
             return 0.0
         if seen.since != self._drawn_for:
-            self._drawn_for, self._spread_seconds = seen.since, self._rng.uniform(0, SPREAD_SECONDS)
+            self._drawn_for = seen.since
+            self._spread_seconds = self._rng.uniform(0, SPREAD_SECONDS)
         others = self.candidate.timing.retry_seconds if is_successor is False else 0.0
         return self._spread_seconds + self._others_first_seconds + others
 
     @property
     def _others_first_seconds(self) -> float:
         """The head start of nodes that are fitter, or preferred."""
-        fitness, rank = self._candidacies.fitness, min(self._candidacies.rank, FURTHEST_RANK)
+        fitness = self._candidacies.fitness
+        rank = min(self._candidacies.rank, FURTHEST_RANK)
         unfit = UNFIT_SECONDS if fitness <= 0 else LESS_FIT_SECONDS * (100 - fitness) / 100
         return unfit + rank * PREFERENCE_SECONDS
 
-    def _stretch(self) -> float:
+    def _draw_jitter(self) -> float:
         return self._rng.uniform(0.5, 1.0)
 
     def _note_cause(self, now: float) -> None:
-        seen, before, stood_at = self.candidate.seen, self._before, in_loop_time(now, self._clock.now)
+        seen = self.candidate.seen
+        before = self._before
+        stood_at = in_loop_time(now, self._clock.now)
         if seen is None or seen.record is None or before is None:
             self._cause = Cause(why="first", kind="first", stood_at=stood_at)
             return
         request = read_move_request(seen)
-        if before == self._node:
-            kind, why = ("restarted", "restarted") if seen.holder else ("returned", "nobody else took it")
+        if before == self._node and seen.holder:
+            kind = "restarted"
+            why = "restarted"
+        elif before == self._node:
+            kind = "returned"
+            why = "nobody else took it"
         elif seen.holder:
-            kind, why = "lost", f"{before} is silent"
+            kind = "lost"
+            why = f"{before} is silent"
         elif request.is_of_drain:
-            kind, why = "drained", f"{before} was drained"
+            kind = "drained"
+            why = f"{before} was drained"
         elif request.fitness is not None:
-            kind, why = "unfit", f"{before} is unfit"
+            kind = "unfit"
+            why = f"{before} is unfit"
         elif request.to == self._node:  # by `kubevip move`, or by `failBack`
-            kind, why = "moved", f"{before} handed it over on request"
+            kind = "moved"
+            why = f"{before} handed it over on request"
         else:
-            kind, why = "stopped", f"{before} let go"
+            kind = "stopped"
+            why = f"{before} let go"
         self._cause = Cause(
             why=why,
             kind=kind,
@@ -359,10 +390,11 @@ class Elector:
         )
 
     def _note_return(self, now: float) -> None:
-        """Note the cause when this node leads again by a Lease that it renewed too late, and that is still its own."""
+        """Record the cause when this node leads again, after it renewed too late but no other node took the Lease."""
         until = self.candidate.valid_until
         if math.isfinite(until):
-            silent_since, stood_at = in_loop_time(until, self._clock.now), in_loop_time(now, self._clock.now)
+            silent_since = in_loop_time(until, self._clock.now)
+            stood_at = in_loop_time(now, self._clock.now)
             self._cause = Cause(
                 why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
             )

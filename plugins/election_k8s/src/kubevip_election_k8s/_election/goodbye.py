@@ -1,9 +1,9 @@
-"""Releases the Leases of a holder that died; run by its parent process as a last will.
+"""Releases the Leases of a holder that has died. The keeper (the parent process) runs this as a cleanup action.
 
-It imports only the standard library and the keeper, which runs it. A notice, not a cleanup: it is sent only when the
-addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
-release another holder's Lease, whenever it arrives. Without the right to patch, the will reads the Lease, carries out
-the patch itself, and updates that version.
+The module imports only the standard library and the keeper. The keeper sends the goodbye only after it has removed the
+addresses. Each request is a JSON Patch (RFC 6902) that first tests the holder and `leaseTransitions`, so even a late
+request cannot release another holder's Lease. Without permission to patch, the action reads the Lease, applies the
+patch itself, and updates that version.
 """
 
 from __future__ import annotations
@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 FUNCTION = "kubevip_election_k8s._election.goodbye:say"
 ORDER = 120  # after the cleanups, which are below 100; other instances of the election follow
 
-#: The whole will may take so long, which is less than the parent process allows. A Lease that was not released runs
-#: out.
+#: The time limit of the whole action, which is less than the keeper allows. A Lease that was not released expires.
 SECONDS = 2.5
 
 #: The Lease is as wanted, or is no longer ours: there is nothing more to do.
@@ -36,7 +35,7 @@ _LARGEST_ANSWER_BYTES = 64 * 1024
 
 
 def patch(identity: str, transitions: int) -> bytes:
-    """Return the JSON Patch that releases a Lease which `identity` acquired as change of hands number `transitions`."""
+    """Return the JSON Patch that releases a Lease if it still has the holder `identity` and these `transitions`."""
     steps = [
         {"op": "test", "path": "/spec/holderIdentity", "value": identity},
         {"op": "test", "path": "/spec/leaseTransitions", "value": transitions},
@@ -47,7 +46,7 @@ def patch(identity: str, transitions: int) -> bytes:
 
 
 def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]], *, may_patch: bool = True) -> bytes:
-    """Write a will.
+    """Return the payload of the cleanup action, which `say` reads.
 
     :param access: `host`, `port`, `prefix` (of paths), `name` (that the certificate has to bear, without one it is
         plain HTTP), `ca`, `certificate` and `key` (PEM), `token_file` or `authorization` (the header's value),
@@ -65,31 +64,34 @@ def say(payload: bytes) -> Iterator[None]:
 
     :raises OSError: when a Lease was not released and still may bear our identity.
     """
-    will = json.loads(payload)
-    access, deadline = will["access"], time.monotonic() + SECONDS
+    action = json.loads(payload)
+    access = action["access"]
+    deadline = time.monotonic() + SECONDS
     with _connect(access) as connection:
         yield
-        answers = _Answers(connection, deadline)
+        responses = _ResponseReader(connection, deadline)
         refused: list[str] = []
-        for path, body in will["patches"]:
-            if will.get("may_patch", True):
+        for path, body in action["patches"]:
+            if action.get("may_patch", True):
                 connection.sendall(_request(access, "PATCH", path, body.encode()))
-                status = answers.next_status()
+                status = responses.next_status()
             else:
-                status = _update(connection, answers, access, path, json.loads(body))
+                status = _update(connection, responses, access, path, json.loads(body))
             if status not in _SETTLED:
                 refused.append(f"{path}: {status}")
         if refused:
             raise OSError(f"{len(refused)} Leases were not released, such as {refused[0]}")
 
 
-def _update(connection: socket.socket, answers: _Answers, access: Mapping[str, Any], path: str, steps: Any) -> int:
+def _update(
+    connection: socket.socket, responses: _ResponseReader, access: Mapping[str, Any], path: str, steps: Any
+) -> int:
     """Carry out the steps of a patch by GET and PUT; return the status that the patch would have got."""
     connection.sendall(_request(access, "GET", path, b""))
-    if (status := answers.next_status()) != 200:
+    if (status := responses.next_status()) != 200:
         return status
     try:
-        lease = json.loads(answers.body)
+        lease = json.loads(responses.body)
         for step in steps:
             key = step["path"].removeprefix("/spec/")
             if step["op"] == "test" and lease["spec"].get(key) != step["value"]:
@@ -98,7 +100,7 @@ def _update(connection: socket.socket, answers: _Answers, access: Mapping[str, A
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         raise OSError(f"{path}: the answer is no Lease") from error
     connection.sendall(_request(access, "PUT", path, json.dumps(lease).encode()))
-    return answers.next_status()
+    return responses.next_status()
 
 
 def _connect(access: Mapping[str, str]) -> socket.socket:
@@ -117,13 +119,13 @@ def _connect(access: Mapping[str, str]) -> socket.socket:
 def _context(access: Mapping[str, str]) -> ssl.SSLContext:
     context = make_tls_context(ca_text=access.get("ca"), verify=not access.get("is_unverified"))
     if access.get("certificate"):
-        with _Unnamed(access["certificate"]) as certificate, _Unnamed(access["key"]) as key:
+        with _MemoryFile(access["certificate"]) as certificate, _MemoryFile(access["key"]) as key:
             context.load_cert_chain(certificate, key, password="")  # never prompt for one
     return context
 
 
-class _Unnamed:
-    """A file in memory, by a path of this process: ssl reads certificates from files only."""
+class _MemoryFile:
+    """A file in memory with a path under /proc, because `ssl` reads certificates only from files."""
 
     def __init__(self, text: str) -> None:
         self._fd = open_memory()
@@ -163,14 +165,17 @@ def _join_chunks(data: bytes) -> bytes:
             size = int(line, 16)
         except ValueError:
             return body
-        body, data = body + data[:size], data[size + 2 :]
+        body = body + data[:size]
+        data = data[size + 2 :]
 
 
-class _Answers:
-    """The answers on one connection, one after the other; `body` is that of the last one."""
+class _ResponseReader:
+    """Reads the HTTP responses on one connection in order. `body` is the body of the last response."""
 
     def __init__(self, connection: socket.socket, deadline: float) -> None:
-        self._connection, self._deadline, self._data = connection, deadline, b""
+        self._connection = connection
+        self._deadline = deadline
+        self._data = b""
         self.body = b""
 
     def next_status(self) -> int:
@@ -189,14 +194,16 @@ class _Answers:
         if "chunked" in headers.get("transfer-encoding", "").lower():
             while not self._data.endswith(b"0\r\n\r\n"):  # one answer at a time: nothing follows it
                 self._read()
-            self.body, self._data = _join_chunks(self._data), b""
+            self.body = _join_chunks(self._data)
+            self._data = b""
             return int(words[1])
         length = headers.get("content-length", "0")
         if not length.isdecimal():
             raise OSError("the server does not speak HTTP")
         while len(self._data) < int(length):
             self._read()
-        self.body, self._data = self._data[: int(length)], self._data[int(length) :]
+        self.body = self._data[: int(length)]
+        self._data = self._data[int(length) :]
         return int(words[1])
 
     def _read(self) -> None:

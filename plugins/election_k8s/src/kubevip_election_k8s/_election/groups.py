@@ -18,7 +18,7 @@ from kubevip_netfilter.clock import Clock as BootClock
 
 
 class Clock(BootClock):
-    """The clock of leases, and the wall clock for people."""
+    """The boot clock, which times Leases, plus the wall clock for the timestamps that people read."""
 
     def stamp(self) -> str:
         """Return the wall clock's time as a MicroTime."""
@@ -42,7 +42,10 @@ class Candidacies:
     """
 
     def __init__(self, candidate: Candidate, node: str, clock: Clock, last_terms: MutableMapping[str, int]) -> None:
-        self._candidate, self._node, self._clock, self._last_terms = candidate, node, clock, last_terms
+        self._candidate = candidate
+        self._node = node
+        self._clock = clock
+        self._last_terms = last_terms
         self._candidacies: list[GroupReport] = []
         self.follows_foreign = False
         """Whether another program held the Lease last. kube-vip releases first, and removes its address afterwards."""
@@ -61,7 +64,7 @@ class Candidacies:
 
     @property
     def fitness(self) -> int:
-        """The node's fitness for all groups together: their mean, unless it serves all of each."""
+        """The node's fitness for all groups: the mean, or the maximum if the node can fully serve every group."""
         each = [report.candidacy.fitness.value for report in self._candidacies] or [0]
         if min(each) >= WHOLE_FITNESS or not max(each):
             return max(each)
@@ -79,17 +82,19 @@ class Candidacies:
 
     @property
     def rank(self) -> int:
-        """How many nodes are preferred to this one, by the group that prefers this one most."""
+        """How many nodes are preferred over this node, in the group that ranks this node best."""
         return min((_rank(self._node, placement) for placement in self._placements()), default=0)
 
     def fail_back_seconds(self, holder: str | None) -> float | None:
-        """Return after how long this node is to take the Lease from `holder`; None: never.
+        """Return how long this node waits before it takes the Lease from `holder`. None means never.
 
-        The groups that share a Lease have one holder: it goes back when some prefer this node and none the other.
+        Groups that share a Lease have one holder. The Lease fails back if some group prefers this node and no group
+        prefers `holder`.
         """
         spans: list[float] = []
         for placement in self._placements():
-            mine, theirs = _rank(self._node, placement), _rank(holder or "", placement)
+            mine = _rank(self._node, placement)
+            theirs = _rank(holder or "", placement)
             if mine > theirs:
                 return None
             if mine < theirs and placement.fail_back_seconds is not None:
@@ -107,7 +112,8 @@ class Candidacies:
         :param until: before then no other node can hold; a reading of `anyio.current_time()`.
         """
         for report in tuple(self._candidacies):
-            report.term, report.leader = None, None
+            report.term = None
+            report.leader = None
             report.candidacy.report(Following(valid_until=until))
         for report in tuple(self._candidacies):
             if report.candidacy.withdrawn is None:
@@ -135,7 +141,8 @@ class Candidacies:
             return
         leader = None if self._candidate.is_ours else self._candidate.shown_holder
         if report.term is not None or leader != report.leader:
-            report.term, report.leader = None, leader
+            report.term = None
+            report.leader = leader
             report.candidacy.report(Following(leader=leader))
 
 

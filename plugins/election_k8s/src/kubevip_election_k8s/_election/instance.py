@@ -9,9 +9,9 @@ from anyio import create_task_group
 
 from kubevip import Host
 from kubevip_election_k8s._config import LeaseConfig
+from kubevip_election_k8s._election.cleanup_action import Access, access_of
 from kubevip_election_k8s._election.election import LeaseElection
 from kubevip_election_k8s._election.groups import Clock
-from kubevip_election_k8s._election.last_will import Access, access_of
 from kubevip_k8s import Api, SupportsCredentials, open_api, open_control_plane_api, own_server
 
 
@@ -44,9 +44,9 @@ async def open_election(
     """Run the election over `api` and `clock` while the body runs."""
     tasks = create_task_group()
     election = LeaseElection(config, host, api, tasks, clock, access)
-    with election.will.left():
+    with election.cleanup.registered():
         async with tasks:
-            tasks.start_soon(election.will.run)
+            tasks.start_soon(election.cleanup.run)
             tasks.start_soon(election.run)
             yield election
             tasks.cancel_scope.cancel()

@@ -1,12 +1,12 @@
-"""Follows Leases, so that a release, a takeover or a deletion is noticed at once.
+"""Watches Leases, so that an elector notices a release, a failover or a deletion at once.
 
-A list, then a watch from its version, for ever. Safety does not depend on it: an elector notices a missed change with
-its next write, because writes are compare-and-swap. It never waits longer than the retry period before it asks again: a
-follower that hears nothing takes over late. (Copies of other objects can wait for half a minute; those are the
-reflector's.)
+The loop lists the Leases and then watches from the list's version. Safety does not depend on the watch: writes are
+compare-and-swap, so an elector notices a missed change with its next write. After an error the loop waits at most one
+retry period, because a follower without a watch takes over late. `Reflector` is not used, because it may wait for half
+a minute.
 
-A Lease that neither the list nor an event has shown is absent, until the watch breaks: events come in order. A label
-selects the Leases that kubevip holds or has held; other electors may have one without it.
+Events arrive in order, so a Lease that neither the list nor an event has shown is absent until the watch breaks. A
+label selects the Leases that kubevip holds or has held. Other electors may hold a Lease without that label.
 """
 
 from __future__ import annotations
@@ -64,9 +64,16 @@ class LeaseWatch:
         :param on_list: called after a list, with the names of all Leases there are, and the list's version.
         """
         self.problem = ""
-        self._api, self._path, self._selector = api, LEASES.path(namespace), selector
-        self._on_lease, self._on_list, self._timing, self._clock, self._rng = on_lease, on_list, timing, clock, rng
-        self._with_namespace, self._listed_at = with_namespace, math.inf
+        self._api = api
+        self._path = LEASES.path(namespace)
+        self._selector = selector
+        self._on_lease = on_lease
+        self._on_list = on_list
+        self._timing = timing
+        self._clock = clock
+        self._rng = rng
+        self._with_namespace = with_namespace
+        self._listed_at = math.inf
         self._gone_at: dict[str, float] = {}  # since then; infinite: it is there
 
     def absent_since(self, name: str) -> float:
@@ -90,7 +97,8 @@ class LeaseWatch:
         listing = await self._api.request(
             "GET", self._path, query=self._selector, timeout_seconds=self._timing.renew_seconds
         )
-        version, found = version_of(listing), set[str]()
+        version = version_of(listing)
+        found = set[str]()
         for lease in objects(listing, "items"):
             if name := self._key_of(lease):
                 found.add(name)
@@ -110,7 +118,7 @@ class LeaseWatch:
         # A Lease that is held changes each retry period. Longer silence means a dead watch, or that no Lease is held. A
         # list shows which; only its failure is a problem.
         async with self._api.watch(self._path, query=query, idle_seconds=2.0 * self._timing.lease_seconds) as events:
-            self._set_problem("")  # not before: the right to list does not include the right to watch
+            self._set_problem("")  # only now, because permission to list does not include permission to watch
             try:
                 async for event in events:
                     lease = event.get("object")
@@ -123,9 +131,11 @@ class LeaseWatch:
     def _apply_event(self, kind: str, lease: JsonObject) -> None:
         if kind == "ERROR":
             raise error_of_event(lease)
-        name, version = self._key_of(lease), version_of(lease)
+        name = self._key_of(lease)
+        version = version_of(lease)
         if kind in ("ADDED", "MODIFIED"):
-            since, self._gone_at[name] = self.absent_since(name), math.inf
+            since = self.absent_since(name)
+            self._gone_at[name] = math.inf
             self._on_lease(name, lease, version, since)
         elif kind == "DELETED":
             self._gone_at[name] = self._clock.now()

@@ -1,19 +1,20 @@
-"""Decides the next step of one candidate for a Lease. No input or output, no clock, no chance.
+"""Decides the next request of one candidate for a Lease. It does no I/O, reads no clock, and uses no randomness.
 
-Rules
-1. Each write is a compare-and-swap: it carries the version that the decision was made on.
-2. A holder counts its deadline from before it SENT the renewal; all others count the Lease's duration from when they
-   SAW it. So a successor takes over only after the holder has stopped, however long messages take. They see only the
-   record, so every write that a holder counts from bears a new time.
-3. A holder that finds its Lease deleted or emptied writes it again at once, and holds on. Others leave it a retry
-   period for that, then write their own name, and hold only with a renewal that they sent a whole duration later: a
-   Lease that is not there does not say who held it, or until when, not even to a process that has just started. The
-   duration counts from when the Lease was seen to be away, if a watch without a gap leads from there to their own
-   write. A holder that finds another identity has lost.
-4. A write without an answer may have been carried out. The candidate concludes nothing from it, and reads or writes
-   again.
-5. Earlier releases with raft left their Lease held for decades, and without an owner. A candidate shortens such a Lease
-   once. Running nodes lengthen it again, or those of such a release withdraw when they see another holder.
+These rules make sure that two candidates never hold the Lease at the same time:
+
+1. Each write is a compare-and-swap: it carries the resourceVersion that the decision was based on.
+2. The holder counts its deadline from before it SENT a renewal. Other candidates count the Lease's duration from when
+   they SAW the renewal. So a successor takes over only after the holder has stopped, however long messages take. Other
+   candidates see only the record, so every write that extends the holder's deadline has a new timestamp.
+3. A holder that finds its Lease deleted or emptied writes the Lease again at once, and keeps holding. Other candidates
+   give it one retry period to do so. Then they write their own identity, but start to hold only with a renewal that
+   they send a whole duration later, because a missing Lease does not show who held it or until when. That duration
+   counts from when the Lease was first seen missing, if an unbroken watch covers the time from then to the candidate's
+   own write. A holder that finds another identity in the Lease has lost it.
+4. A write that got no response may have been applied. The candidate assumes nothing, and reads or writes again.
+5. Earlier releases that elect by raft left their Lease held for decades, without an owner reference. A candidate
+   shortens such a Lease once. If raft nodes still run, they lengthen it again. Nodes of those earlier releases instead
+   withdraw when they see another holder.
 """
 
 from __future__ import annotations
@@ -57,10 +58,10 @@ class Read:
 
 @frozen(kw_only=True)
 class Write:
-    """Write the Lease: create it if `lease` is None.
+    """Write the Lease, or create it if `lease` is None.
 
-    `acquires` says whether it changes hands, `holds` whether this candidate holds once it is written. `annotations` are
-    changed beside the record; None removes one.
+    `acquires` is true if the write changes the holder. `holds` is true if this candidate holds the Lease once the write
+    succeeds. `annotations` are changed in the same write; the value None removes an annotation.
     """
 
     record: Record
@@ -83,16 +84,20 @@ class Candidate:
     """The state of the candidate `identity`. Times are readings of one clock, given by the caller."""
 
     def __init__(self, identity: str, timing: Timing, absent_since: float = math.inf) -> None:
-        """Know nothing yet.
+        """Start without any knowledge of the Lease.
 
-        :param absent_since: since when a watch says that there is no Lease: it need not be left to a holder again.
+        :param absent_since: since when a watch has shown that the Lease does not exist. The candidate does not wait a
+            second time for a previous holder.
         """
-        self.identity, self.timing, self._absent_since = identity, timing, absent_since
+        self.identity = identity
+        self.timing = timing
+        self._absent_since = absent_since
         self.seen: Observation | None = None
-        #: Until when this candidate holds; nobody else may take over before `lease_seconds - renew_seconds` after it.
+        #: This candidate holds until this time. Other candidates may take over `lease_seconds - renew_seconds` later.
         self.valid_until = -math.inf
         self._renewed_at = -math.inf
-        #: A renewal that was sent before that does not hold: the previous holder may still hold.
+        #: A renewal that was sent before this time does not make us the holder, because the previous holder may be
+        #: active.
         self._holds_from = -math.inf
         self._paused_until = -math.inf
         self._refusals = 0
@@ -127,7 +132,7 @@ class Candidate:
 
     @property
     def holds_from(self) -> float | None:
-        """From when on our Lease may be held, None if it is ours for good reason or not ours."""
+        """When this candidate may start to hold a Lease that already names it. None if it is not waiting for that."""
         return self._holds_from if self.is_ours and self._holds_from > self._renewed_at else None
 
     def holds(self, now: float) -> bool:
@@ -137,9 +142,9 @@ class Candidate:
     def apply_lease(
         self, lease: Mapping[str, object] | None, version: str, now: float, absent_since: float = math.inf
     ) -> None:
-        """Record the Lease as a watch or a list has it: a version older than the known one is ignored.
+        """Record the Lease from a watch or a list. A version that is older than the known version is ignored.
 
-        :param absent_since: since when a watch without a gap has known that there was none before this one.
+        :param absent_since: since when an unbroken watch had shown no Lease, before this Lease appeared.
         """
         if self.seen is None or not is_older(version, self.seen.version):
             self._observe(lease, version, now)
@@ -153,14 +158,17 @@ class Candidate:
 
     def apply_read(self, lease: Mapping[str, object] | None, now: float) -> None:
         """Record the result of a `Read`; None also when a `Write` found no Lease."""
-        self._must_read, self._may_hold = False, False
+        self._must_read = False
+        self._may_hold = False
         version = self.seen.version if self.seen is not None else ""
         self._observe(lease, version if lease is None else version_of(lease), now)
 
     def apply_written(self, lease: Mapping[str, object], sent_at: float, now: float) -> None:
         """Record the result of a `Write` that was sent at `sent_at`."""
-        self._must_read, self._may_hold = False, False
-        self._refusals, self._has_written = 0, True
+        self._must_read = False
+        self._may_hold = False
+        self._refusals = 0
+        self._has_written = True
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
             self._must_read = True  # another writer changed it since, and the watch was faster than the answer
         else:
@@ -170,18 +178,20 @@ class Candidate:
             self._hold()
 
     def apply_conflict(self, now: float, stretch: float) -> None:
-        """Note that another writer was faster: read, at once the first time."""
+        """Record that another writer was faster.
+
+        The next step is a read, which waits unless this is the first failure.
+        """
         self._must_read = True
         if self._refusals:
             self._pause(now, stretch)
         self._refusals += 1
 
     def apply_failure(self, now: float, stretch: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
-        """Note that a request failed; go on after a pause, `stretch` times as long (0.5 to 1).
+        """Record that a request failed, and pause. `stretch` (0.5 to 1) scales the pause.
 
-        :param is_uncertain: the request may have been carried out all the same.
-        :param at_least_seconds: how long the server asked to be left alone; heeded for up to half the time until the
-            deadline.
+        :param is_uncertain: the server may have applied the request although it failed.
+        :param at_least_seconds: the server's Retry-After. It is honoured for at most half the time until the deadline.
         """
         self._may_hold = self._may_hold or is_uncertain
         self._pause(now, stretch)
@@ -204,7 +214,9 @@ class Candidate:
         :param delay_seconds: how long this candidate lets others go first once the Lease is free.
         :param stamp: the wall clock as a MicroTime, for people and for electors that compare records.
         """
-        timing, holds, seen = self.timing, self.holds(now), self.seen
+        timing = self.timing
+        holds = self.holds(now)
+        seen = self.seen
         left = self.valid_until - now if holds else math.inf
         if now < self._paused_until:
             return Wait(until=min(self._paused_until, now + left))
@@ -236,9 +248,10 @@ class Candidate:
         return Write(record=acquired, lease=seen.lease, acquires=True, holds=is_held, timeout_seconds=timeout)
 
     def decide_annotating(self, now: float, stamp: str, changes: Mapping[str, str | None]) -> Decision | None:
-        """Return the step that changes annotations of the Lease, under any holder; None: not now.
+        """Return the write that changes the Lease's annotations, whoever holds it. None if that is not possible now.
 
-        A Lease that is ours is renewed with it: others count from a record that is new to them, from nothing else.
+        If the Lease is ours, the write also renews it, because other candidates restart their timers only when the
+        record changes.
         """
         seen = self.seen
         if seen is None or seen.record is None or self._must_read or now < self._paused_until:
@@ -258,11 +271,10 @@ class Candidate:
         )
 
     def decide_release(self, now: float, stamp: str) -> Decision | None:
-        """Return the next step of the release, after which nobody has to wait for this candidate.
+        """Return the next step of releasing the Lease, or None when the release is complete.
 
-        Returns None when the release is complete.
-
-        A pause after a failure still counts. The caller limits the total time.
+        After a release, other candidates need not wait for the Lease to expire. A pause after a failure still applies.
+        The caller limits the total time.
         """
         if now < self._paused_until:
             return Wait(until=self._paused_until)
@@ -292,7 +304,8 @@ class Candidate:
             self.valid_until = max(self.valid_until, self._renewed_at + self.timing.renew_seconds)
 
     def _observe(self, lease: Mapping[str, object] | None, version: str, now: float) -> None:
-        before, timing = self.seen, self.timing
+        before = self.seen
+        timing = self.timing
         known_from = max(self._absent_since + timing.lease_seconds - now, 0.0)
         self.seen = observe(
             before,

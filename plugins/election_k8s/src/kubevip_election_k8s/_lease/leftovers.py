@@ -1,8 +1,8 @@
-"""Finds Leases of groups that are gone, to be deleted. No input or output, no clock.
+"""Finds the Leases of groups that no longer exist, so that they can be deleted. No I/O.
 
-With `scope: service` each group leaves a Lease behind. A held Lease is renewed every few seconds, and a free one is
-taken within seconds by a candidate. So a Lease that has not changed for a long time has no group. It is deleted only in
-the version that was seen; a node that stands for the group again finds no Lease, as if there had never been one.
+With `scope: service`, each removed group leaves a Lease behind. A held Lease is renewed every few seconds, and a
+candidate takes a free Lease within seconds. So a Lease that has not changed for a long time has no group. The deletion
+applies only to the version that was seen. If the group returns, its candidates create a new Lease.
 """
 
 from __future__ import annotations

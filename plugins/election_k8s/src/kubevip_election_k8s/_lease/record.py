@@ -1,7 +1,7 @@
-"""Reads and writes the record of a Lease, in the format of client-go, which all its electors share.
+"""Reads and writes the election's fields in a Lease (the record), in the format of client-go.
 
-An observation has the time of this machine's own clock, which decides when others may take the Lease. The holder may be
-another program's elector, or one that is long gone.
+An `Observation` adds when this machine saw the record, on its own clock. That time decides when other candidates may
+take the Lease. The holder may be another program, or a process that no longer exists.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ RELEASED_DURATION_SECONDS = 1
 
 @frozen(kw_only=True)
 class Record:
-    """The election's part of a Lease.
+    """The fields of a Lease that the election uses.
 
-    `holder` is an identity, "" for nobody. `duration_seconds` is how long the holder holds after a renewal, None if the
-    Lease does not say. Times are the server's text: they are compared and shown, and never computed with, because the
+    `holder` is an identity, or "" for nobody. `duration_seconds` is how long a renewal is valid, or None if the Lease
+    does not say. The timestamps stay text. They are compared and shown, but never used in calculations, because the
     clocks of two machines differ.
     """
 
@@ -102,10 +102,11 @@ def version_of(lease: Mapping[str, object]) -> str:
 
 @frozen(kw_only=True)
 class Observation:
-    """A Lease as last seen.
+    """A Lease as it was last seen.
 
-    `lease` is the object as the API gave it, None when there is none. `since` is when this record was first seen and
-    `free_at` from when on others than its holder may write it, on a clock that goes on while the machine sleeps.
+    `lease` is the object from the API server, or None if it does not exist. `since` is when this record was first seen.
+    From `free_at` on, candidates other than the holder may write the Lease. Both times are on a clock that keeps
+    running while the machine is suspended.
     """
 
     record: Record | None
@@ -121,9 +122,9 @@ class Observation:
 
     @property
     def is_vacant(self) -> bool:
-        """Whether the Lease is not there, or was emptied by hand.
+        """Whether the Lease is missing, or was emptied by hand.
 
-        A holder may still be active then, and its last renewal is unknown.
+        In both cases a holder may still be active, and the time of its last renewal is unknown.
         """
         return self.record is None or not (self.record.holder or self.record.was_released)
 
@@ -182,7 +183,8 @@ def warning_about(lease: LeaseName, record: Record | None) -> str:
             f"Lease {lease} belongs to nodes that elect by raft. The last of their Pods frees it when it stops; "
             "if none runs any more, delete the Lease"
         )
-    is_ours, seconds = not record.is_foreign, record.duration_seconds or 0
+    is_ours = not record.is_foreign
+    seconds = record.duration_seconds or 0
     if is_ours and seconds <= LONG_SECONDS:
         return ""
     stranger = "" if is_ours else ", another program,"

@@ -7,20 +7,20 @@ from attrs import frozen
 #: client-go's JitterFactor: a period is stretched by up to this factor, and the deadline has to leave room for it.
 JITTER_FACTOR = 1.2
 
-#: An answer that takes a larger part of the time until the deadline is given up, so that there is time to ask again.
+#: A request may use this share of the time until the deadline, so that there is time left to retry.
 ATTEMPT_SHARE = 0.75
 
-#: Below this an attempt is not divided any more: the connection, the handshake and the answer need about so long.
+#: With less time left, a request gets all of it, because connection, handshake and response need about this long.
 LAST_SECONDS = 0.2
 
 
 @frozen(kw_only=True)
 class Timing:
-    """How long a Lease is valid after a renewal, when its holder stops without one, and how often it renews.
+    """How long a Lease is valid after a renewal, when its holder gives up, and how often the holder renews.
 
-    Others take over `lease_seconds` after they have *seen* a renewal. The holder stops `renew_seconds` after it has
-    *sent* it. The difference is the time to withdraw, however long messages take. The clocks only have to run at the
-    same rate.
+    Other nodes take over `lease_seconds` after they have *seen* a renewal. The holder stops `renew_seconds` after it
+    has *sent* that renewal. The difference is the holder's time to withdraw, however long messages take. The clocks
+    only have to run at the same rate.
     """
 
     lease_seconds: int = 5
@@ -31,7 +31,7 @@ class Timing:
         if self.lease_seconds < 1:
             raise ValueError("leaseDuration: a Lease counts whole seconds, at least one")
         if self.retry_seconds <= 0:
-            raise ValueError("retryPeriod: expected more than nothing")
+            raise ValueError("retryPeriod: expected a duration above zero")
         if self.lease_seconds <= self.renew_seconds:
             raise ValueError(
                 f"leaseDuration: {self.lease_seconds:g} s must be more than renewDeadline, {self.renew_seconds:g} s: "
@@ -44,15 +44,15 @@ class Timing:
             )
 
     @property
-    def longest_takeover_seconds(self) -> float:
+    def max_failover_seconds(self) -> float:
         """How long clients wait at most when the holder is lost."""
         return self.lease_seconds + self.retry_seconds
 
     def attempt_seconds(self, remaining_seconds: float) -> float:
-        """Return how long one attempt to renew may take when the deadline is so far away.
+        """Return the timeout of one attempt to renew, given the time until the deadline.
 
-        A request that a server delays or a network loses before the deadline must not cost the address: so an attempt
-        is given up while there is time for another, and the last one has all the time there is.
+        One delayed or lost request must not cost the address. So an attempt times out while there is still time for
+        another attempt. The last attempt gets all the remaining time.
         """
         if remaining_seconds <= LAST_SECONDS:
             return remaining_seconds

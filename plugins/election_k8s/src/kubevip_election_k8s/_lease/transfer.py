@@ -1,15 +1,17 @@
-"""Hands a Lease over to a node that is ready for it, by annotations beside the record. No input or output.
+"""Moves a Lease to a node that is ready for it, by means of annotations on the Lease. No I/O.
 
-client-go knows `preferredHolder` for that, which API servers drop unless a feature gate of theirs is on; so it is in
-annotations, which electors that do not know them leave alone. They may win all the same: any elector can take a
-released Lease.
+Kubernetes has the field `preferredHolder` for this, but API servers drop it unless a feature gate is on. Electors that
+do not know these annotations leave them alone. Such an elector may still win, because any elector can take a released
+Lease.
 
-1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next
-   holder. A holder that is unfit writes how fit a node has to be instead, whichever it is.
-2. A candidate that is meant, and fit, writes its identity: it is there, and ready. So the holder never releases for a
-   node that is away.
-3. The holder withdraws, and releases. The other candidates wait until the successor has had time to see that.
-4. The next holder removes both; so does the present one when no successor has come forward, or when it is fit again.
+1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next holder.
+   An unfit holder instead writes the minimum fitness that the next holder needs.
+2. A fit candidate that matches the request writes its identity, to show that it is running and ready. So the holder
+   never releases the Lease for a node that is down.
+3. The holder withdraws its addresses and releases the Lease. The other candidates wait until the successor has had time
+   to see the release.
+4. The next holder removes both annotations. The current holder removes them if no successor responds, or if the holder
+   is fit again.
 """
 
 from __future__ import annotations
@@ -24,24 +26,27 @@ from kubevip_election_k8s._lease.candidate import Candidate, Decision, Wait, Wri
 from kubevip_election_k8s._lease.record import Observation, annotations_of, node_of
 from kubevip_k8s.fields import text
 
-TO, SUCCESSOR = "kubevip.io/move-to", "kubevip.io/heir"
+TO = "kubevip.io/move-to"
+SUCCESSOR = "kubevip.io/heir"
 
-#: How long a holder leaves the request for a node that does not come forward.
+#: The holder removes a request after this time if the named node has not responded.
 MOVE_SECONDS = 5.0
 
 NOTHING: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
-#: The least fitness of a successor, and that to serve all of a group: a holder below that wants a fitter successor.
-SOME_FITNESS, WHOLE_FITNESS = 1, 50
+#: The minimum fitness of a successor, and the fitness of a node that can serve a whole group. A holder below
+#: `WHOLE_FITNESS` asks for a fitter successor.
+SOME_FITNESS = 1
+WHOLE_FITNESS = 50
 
 #: A Lease leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: An annotation that vanished is written again no sooner: another program may be removing it. No multiple of this is a
-#: usual retry period: a write that collided with one renewal would collide with the next.
+#: The minimum pause before a vanished annotation is written again, because another program may be removing it. No usual
+#: retry period is a multiple of this value, so a write does not collide with one renewal after another.
 AGAIN_SECONDS = 0.3
 
-#: Written instead of a node's name when any node will do: no node is called so.
+#: A request that is open to any node has "*" and the minimum fitness instead of a node's name.
 _ANYBODY = re.compile(r"\*([0-9]{1,3})", re.ASCII)
 
 #: The request of a drained holder. Earlier releases read it as "*1", the request of an unfit holder.
@@ -50,9 +55,9 @@ _DRAINED = "*01"
 
 @frozen(kw_only=True)
 class MoveRequest:
-    """Which node is to hold the Lease, and which candidate is ready to; "" for none.
+    """A request to move the Lease to the node `to`, and the `successor` that has responded. "" means none.
 
-    Any node will do that is at least `fitness` fit; None: it is about the node `to`.
+    If `fitness` is set, the request is open to any node with at least that fitness.
     """
 
     to: str = ""
@@ -66,7 +71,7 @@ class MoveRequest:
 
     @property
     def is_ready(self) -> bool:
-        """Whether a node that the request names has come forward."""
+        """Whether a node that matches the request has responded."""
         return (
             bool(self.successor) if self.fitness is not None else bool(self.to) and node_of(self.successor) == self.to
         )
@@ -75,7 +80,8 @@ class MoveRequest:
 def read_move_request(seen: Observation | None) -> MoveRequest:
     """Return the request to move that the annotations of a Lease hold."""
     annotations = annotations_of(seen.lease if seen is not None else None)
-    to, successor = text(annotations, TO), text(annotations, SUCCESSOR)
+    to = text(annotations, TO)
+    successor = text(annotations, SUCCESSOR)
     anybody = _ANYBODY.fullmatch(to)
     return MoveRequest(to=to, successor=successor, fitness=int(anybody[1]) if anybody is not None else None)
 
@@ -86,8 +92,10 @@ class Transfer:
     def __init__(self, identity: str, node: str) -> None:
         self.to = ""
         self.is_drained = False
-        self._identity, self._node = identity, node
-        self._request_seen, self._since = MoveRequest(), -math.inf
+        self._identity = identity
+        self._node = node
+        self._request_seen = MoveRequest()
+        self._since = -math.inf
         self._wanted_since = math.inf
         self._came_at = self._asked_at = -math.inf
         self._again_at = math.inf
@@ -140,7 +148,8 @@ class Transfer:
             return {}
         request = read_move_request(seen)
         if request != self._request_seen:
-            self._request_seen, self._since = request, now
+            self._request_seen = request
+            self._since = now
         if seen.holder == self._identity:
             self._wanted_since = math.inf
             change = self._change_of_holder(request, now, fitness)
@@ -153,7 +162,7 @@ class Transfer:
         return change
 
     def due(self, fail_back_seconds: float | None) -> float:
-        """Return when to look again although nothing has changed; in the past when there is no such time."""
+        """Return when to decide again even if the Lease does not change."""
         given_up_at = (
             self._since + MOVE_SECONDS if self._request_seen.to and self._request_seen.fitness is None else math.inf
         )
@@ -187,7 +196,7 @@ class Transfer:
         if request.successor == self._identity:
             self._came_at = now
         is_fit = fitness > 0
-        # A holder that asks for no fitter node serves all; a less fit node would have to give the Lease back.
+        # A holder that asks for no fitter node can serve everything. A less fit node would have to give the Lease back.
         is_as_fit = fitness >= (WHOLE_FITNESS if request.fitness is None else max(request.fitness - 1, SOME_FITNESS))
         if fail_back_seconds is None or not is_as_fit:
             self._wanted_since = math.inf

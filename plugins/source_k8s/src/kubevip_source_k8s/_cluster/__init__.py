@@ -1,1 +1,1 @@
-"""Follows the API server, writes status and Events."""
+"""The I/O of the source: watches the API server, and writes the status of Services and Events."""

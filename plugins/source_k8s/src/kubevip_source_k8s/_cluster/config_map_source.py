@@ -11,8 +11,8 @@ from kubevip_k8s import CONFIG_MAPS, SERVICES, ChangeKind, CountsAnswers, EventW
 from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
-from kubevip_source_k8s._objects.terms import terms_of
-from kubevip_source_k8s._objects.translation import Translator
+from kubevip_source_k8s._objects.settings import make_settings
+from kubevip_source_k8s._objects.translation.translator import Translator
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Mapping, Sequence
@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 
 
 class ConfigMapSource:
-    """Follows a ConfigMap, the Services of its namespace, which name the ports, and their endpoints."""
+    """Watches a ConfigMap, the Services of its namespace (for their port names), and their endpoints."""
 
     def __init__(self, api: Api, config: K8sSourceConfig, *, node: str, rng: Random) -> None:
-        self._api, self._config = api, config
+        self._api = api
+        self._config = config
         self._key = config.namespace, config.config_map
         namespace = config.namespace
         endpoints, kept = ENDPOINTS_BY[config.endpoints]
@@ -40,7 +41,7 @@ class ConfigMapSource:
         self._services = Reflector(api, SERVICES, keep=kept_service, namespace=namespace, rng=rng)
         self._endpoints = Reflector(api, endpoints, keep=kept, namespace=namespace, rng=rng)
         self._endpoint_index = EndpointIndex()
-        self._translator = Translator(terms_of(config, node))
+        self._translator = Translator(make_settings(config, node))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._owner = f"{CONFIG_MAPS.kind} {namespace}/{config.config_map}"
         self._publication = Publication(
@@ -84,7 +85,7 @@ class ConfigMapSource:
     def _is_ready(self) -> bool:
         """Return whether each collection has been listed once.
 
-        Services only name the ports: without the right to read them the endpoints have to do.
+        Services provide only the names of ports. Without permission to read Services, the endpoints are enough.
         """
         named = self._services.synced.value or bool(self._services.problem)
         return self._config_map.synced.value and self._endpoints.synced.value and named

@@ -1,4 +1,4 @@
-"""Adds the agents `egress` and `port-filter` to the source's snapshots, and follows the facts that they depend on."""
+"""Adds the agents `egress` and `port-filter` to the desired state, and watches the data that their rules need."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kubevip_source_k8s._objects.firewall import (
     pod_networks_of,
     with_agent,
 )
-from kubevip_source_k8s._objects.request import MOST_PORTS
+from kubevip_source_k8s._objects.request import MAX_PORTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.request import AddressRequest, Egress
-    from kubevip_source_k8s._objects.translation import Translation, Translator
+    from kubevip_source_k8s._objects.translation.translator import Translation, Translator
 
 
 class FirewallAgents:
@@ -38,7 +38,9 @@ class FirewallAgents:
     def __init__(
         self, api: Api, config: K8sSourceConfig, translator: Translator, rng: Random, on_change: Callable[[], None]
     ) -> None:
-        self._config, self._translator, self._on_change = config, translator, on_change
+        self._config = config
+        self._translator = translator
+        self._on_change = on_change
         self._nodes = Reflector(api, NODES, keep=pod_networks_of, rng=rng, is_optional=True)
         self._egress: dict[Key, Egress] = {}
         self._is_needed = Latest(False)
@@ -47,7 +49,7 @@ class FirewallAgents:
         self._filtered: set[IPAddress] = set()
         self._cluster: list[str] | None = None  # until the Nodes are listed
         self._port_filter: tuple[object, Mapping[str, object]] | None = None  # what it was made of, and its section
-        self._resets: tuple[object, list[str]] | None = None  # the grants, and their addresses
+        self._resets: tuple[object, list[str]] | None = None  # the assignments, and their addresses
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Note a changed Service, and whether it asks for egress."""
@@ -79,7 +81,8 @@ class FirewallAgents:
         """Note the virtual IPs that have changed; return whether that may change the section of an agent."""
         is_moved = is_refiltered = False
         for name, vip in snapshot.vips_since(seen).items():
-            held, usable = self._held.pop(name, None), self._usable.pop(name, None)
+            held = self._held.pop(name, None)
+            usable = self._usable.pop(name, None)
             if vip is not None and vip.is_held:
                 self._held[name] = vip.address
                 is_refiltered |= held is None and vip.address not in self._filtered
@@ -93,42 +96,46 @@ class FirewallAgents:
 
     def complete(self, translation: Translation) -> Desired:
         """Return the snapshot of a translation, with the agents."""
-        desired, granted = translation.desired, translation.granted
+        desired = translation.desired
+        assigned = translation.assigned
         if self._config.egress:
             rules: list[Mapping[str, object]] = []
             here = set(self._held.values() if self._egress else ())
             for key, egress in sorted(self._egress.items()) if self._cluster is not None else ():
-                held = [it for it in granted.get(key, ()) if it in here]
+                held = [it for it in assigned.get(key, ()) if it in here]
                 rules += egress_rules(egress, held, self._translator.local_endpoints(key))
             desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
         section: dict[str, object] = {}
         if self._config.reset_unknown:
-            if self._resets is None or self._resets[0] is not granted:
-                self._resets = granted, sorted({str(it) for addresses in granted.values() for it in addresses})
+            if self._resets is None or self._resets[0] is not assigned:
+                self._resets = assigned, sorted({str(it) for addresses in assigned.values() for it in addresses})
             section["resetUnknown"] = self._resets[1]
         if self._config.only_service_ports:
-            # Most changes of a cluster are those of endpoints, which need no look at the ports of all Services.
-            made_of = granted, self._translator.held_elsewhere, self._translator.only_devices()
+            # Most changes in a cluster affect only endpoints, so the port filter is rebuilt only when its inputs
+            # change.
+            made_of = assigned, self._translator.held_elsewhere, self._translator.only_interfaces()
             if self._port_filter is None or self._port_filter[0] != made_of:
                 self._port_filter = made_of, self._make_port_filter(translation)
             section |= self._port_filter[1]
         return with_agent(desired, "port-filter", section) if section else desired
 
     def _make_port_filter(self, translation: Translation) -> Mapping[str, object]:
-        requests = [(self._translator.request(key), addresses) for key, addresses in translation.granted.items()]
+        requests = [(self._translator.request(key), addresses) for key, addresses in translation.assigned.items()]
         self._filtered = self._find_filtered(request for request, _ in requests)
         ports = open_ports((it, [each for each in own if each in self._filtered]) for it, own in requests)
-        section: dict[str, object] = {"open": ports, "devices": self._translator.only_devices()}
-        if self._config.only_allocated:  # else a Service of another program may have ports at the same address
-            # A request lists only the first ports, and kube-proxy translates the others.
-            long = (addresses for request, addresses in requests if len(request.ports) >= MOST_PORTS)
+        section: dict[str, object] = {"open": ports, "devices": self._translator.only_interfaces()}
+        if self._config.only_allocated:  # otherwise another program's Service may use the same address
+            # A request lists only a Service's first ports, and kube-proxy still has to translate the remaining ports.
+            long = (addresses for request, addresses in requests if len(request.ports) >= MAX_PORTS)
             section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
         return section
 
     def _find_filtered(self, requests: Iterable[AddressRequest]) -> set[IPAddress]:
-        """Return the addresses that are held here, and those that could be and that a holder has put into a status.
+        """Return the addresses whose ports are filtered on this node.
 
-        A Service may ask for an address that is another's, such as the control plane's. Its ports must stay open.
+        These are the addresses that this node holds, and those that it could hold if a holder has written them into a
+        Service's status. A Service may ask for an address that belongs to something else, such as the control plane.
+        The ports of such an address must stay open.
         """
         shown = {address for it in requests for address in it.shown}
         found = {*self._held.values(), *shown.intersection(self._usable.values())}

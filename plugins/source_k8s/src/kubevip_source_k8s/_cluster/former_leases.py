@@ -1,4 +1,8 @@
-"""Takes over the Leases by which addresses were held before the nodes elected among themselves."""
+"""Takes over the Leases of a previous installation, so that a migration to raft never causes a split brain.
+
+Pods of kube-vip or of an earlier kubevip hold addresses while they hold these Leases. This node holds an address only
+after its Lease is free. `_objects/quorum/former_lease.py` explains how the nodes then keep the Lease.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from kubevip_k8s import (
 )
 from kubevip_k8s.fields import inner
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
-from kubevip_source_k8s._cluster.memory import remembering_reflector
+from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
 from kubevip_source_k8s._objects.quorum.former_lease import (
     WITHDRAW_SECONDS,
     FormerLease,
@@ -42,30 +46,31 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
     from kubevip_k8s import Api, Change, JsonObject
-    from kubevip_source_k8s._cluster.memory import Memory
+    from kubevip_source_k8s._cluster.disk_cache import DiskCache
 
 log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 
-#: After a lost race the Lease is left alone for this long, unless it changes.
+#: After losing a race for a Lease, this node waits this long before it retries, unless the Lease changes.
 RETRY_SECONDS = 1.0
 #: The longest pause after an attempt that the API did not answer, or refused.
-TROUBLE_SECONDS = 10.0
-#: A node that stops takes at most so long to shorten the Leases, with so many requests at a time.
-LEAVE_SECONDS, LEAVE_REQUESTS = 2.0, 8
+ERROR_PAUSE_SECONDS = 10.0
+#: The time limit, and the number of concurrent requests, for shortening the Leases when this node stops.
+LEAVE_SECONDS = 2.0
+LEAVE_REQUESTS = 8
 
-#: Any account may ask here who it is, from Kubernetes 1.28 on.
+#: Any account may use this API to learn its own identity, from Kubernetes 1.28 on.
 _REVIEWS = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 
 
 class FormerLeases:
-    """Takes over the Lease `base`, and the Leases of single addresses if the nodes elected by such.
+    """Takes over the common Lease `base`, and the Leases of single addresses if there are any.
 
-    :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
-    :param only_waits: the Lease may be that of a kube-vip which serves other Services. So this node keeps no Lease, and
-        waits only while a kubevip holds one.
-    :param on_taken: called with the address whose Lease has changed hands; None: the common one.
+    :param with_local: whether single addresses may have Leases. Each is looked up when its address is needed.
+    :param only_waits: the Lease may belong to a kube-vip that serves other Services. So this node takes no Lease, and
+        only waits while a kubevip holds the Lease.
+    :param on_taken: called with the address whose Lease has changed hands, or with None for the common Lease.
     """
 
     def __init__(
@@ -75,20 +80,24 @@ class FormerLeases:
         *,
         with_local: bool,
         rng: Random,
-        memory: Memory | None,
+        disk_cache: DiskCache | None,
         on_taken: Callable[[IPAddress | None], None],
         only_waits: bool = False,
     ) -> None:
-        self._api, self._base, self._rng = api, parse_lease_name(base), rng
-        self._memory, self._on_taken, self._only_waits = memory, on_taken, only_waits
+        self._api = api
+        self._base = parse_lease_name(base)
+        self._rng = rng
+        self._disk_cache = disk_cache
+        self._on_taken = on_taken
+        self._only_waits = only_waits
         self._owners: Sequence[JsonObject] | None = None  # until the API was asked
         self._unused: set[str] = set()  # with `only_waits`: the Leases that no kubevip holds
         self._leases: dict[str, FormerLease] = {self._base.name: FormerLease()}
         self._addresses: dict[str, IPAddress | None] = {self._base.name: None}
         self._wakeup = Event()
         self._followed: set[Reflector[JsonObject]] = set()
-        self._trouble = ""
-        follow = partial(remembering_reflector, api, LEASES, kept_lease, rng, memory, self._base.namespace)
+        self._last_error = ""
+        follow = partial(make_cached_reflector, api, LEASES, kept_lease, rng, disk_cache, self._base.namespace)
         self._shared = follow(field_selector=f"metadata.name={self._base.name}")
         self._local = follow(label_selector=f"{SCOPE_LABEL}={scope_label(self._base)}") if with_local else None
 
@@ -104,7 +113,7 @@ class FormerLeases:
 
     @property
     def may_be_kube_vips(self) -> bool:
-        """Whether the addresses wait for the common Lease, and a kube-vip holds that, or may."""
+        """Whether the addresses wait for the common Lease, and a kube-vip may be holding that Lease."""
         lease = self._leases[self._base.name]
         return not self.may_hold(None) and (not self.is_known or (bool(lease.holder) and not lease.is_of_kubevip))
 
@@ -116,22 +125,23 @@ class FormerLeases:
             return ""
         name, holder = waiting[0]
         more = f", and {len(waiting) - 1} more Leases" if len(waiting) > 1 else ""
-        if trouble := next((it.refusal.value for it in self.reflectors if it.refusal.value), self._trouble):
-            return f"Lease {self._base.namespace}/{name} cannot be taken over{more}: {trouble}"
+        if error := next((it.refusal.value for it in self.reflectors if it.refusal.value), self._last_error):
+            return f"Lease {self._base.namespace}/{name} cannot be taken over{more}: {error}"
         who = f"is held by {holder.partition('_')[0]}" if holder else "is about to be taken over"
         return f"Lease {self._base.namespace}/{name} {who}{more}: until then this node holds none of its addresses"
 
     def may_hold(self, address: IPAddress | None) -> bool:
-        """Return whether an address is free of its former Lease; None: the addresses of the common Lease."""
+        """Return whether no former Lease blocks `address`. None means the addresses of the common Lease."""
         if address is None:
             return self._is_clear(self._base.name)
         if not (self._only_waits or self._leases[self._base.name].is_of_kubevip):
             return False  # kube-vip holds Local addresses by the common Lease, too
         if self._local is None:
-            return True  # without the right to such Leases no Pod has used one
+            return True  # no Pod has had permission to use Leases of single addresses
         name = lease_of_group(self._base, str(address)).name
         if name not in self._leases:
-            self._leases[name], self._addresses[name] = FormerLease(), address
+            self._leases[name] = FormerLease()
+            self._addresses[name] = address
             if self._local.synced.value:
                 self._observe_copy(self._local, name)
         return self._is_clear(name)
@@ -142,8 +152,8 @@ class FormerLeases:
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
         """Acquire each Lease as soon as it is free, and keep it, until cancelled.
 
-        :param can_hold: returns when this node could hold addresses: until then the old Pods should keep them.
-        :param is_allowed: returns while its Node may hold addresses; asked before each Lease.
+        :param can_hold: returns when this node is able to hold addresses. Until then, the old Pods should keep them.
+        :param is_allowed: returns when the state of this Node allows it to hold addresses. Awaited before each Lease.
         """
         async with create_task_group() as tg:
             for each in self.reflectors:
@@ -152,20 +162,21 @@ class FormerLeases:
             try:
                 while True:
                     await is_allowed()
-                    await self._settle_next()
+                    await self._reconcile_next()
             finally:
                 with move_on_after(LEAVE_SECONDS, shield=True):
                     await self._leave()
 
-    async def _settle_next(self) -> None:
-        """Take or mend one Lease; if none is due, wait for a change."""
-        wakeup, now = self._wakeup, current_time()
+    async def _reconcile_next(self) -> None:
+        """Take or repair one Lease. If no Lease is due, wait for a change."""
+        wakeup = self._wakeup
+        now = current_time()
         times = {name: lease.free_at for name, lease in self._leases.items() if not self._is_settled(name)}
         if not (due := [name for name, time in times.items() if time <= now]):
             with move_on_at(min(times.values(), default=math.inf)):
                 await wakeup.wait()
             return
-        name = self._rng.choice(due)  # other nodes take others meanwhile
+        name = self._rng.choice(due)  # at random, so that nodes work on different Leases
         if self._only_waits and not self._leases[name].is_long:
             self._unused.add(name)
             self._on_taken(self._addresses[name])
@@ -179,7 +190,7 @@ class FormerLeases:
         return lease.is_long and (lease.has_owner or self._owners == [])
 
     async def _leave(self) -> None:
-        """Shorten the nodes' Leases, the common one first. If that fails they end with their owner."""
+        """Shorten the Leases on shutdown, the common Lease first. If that fails, they are deleted with their owner."""
         names = iter([name for name, lease in self._leases.items() if lease.is_taken and not self._only_waits])
 
         async def shorten_some() -> None:
@@ -192,7 +203,8 @@ class FormerLeases:
                 tg.start_soon(shorten_some)
 
     async def _shorten(self, name: str) -> JsonObject:
-        path, patch = LEASES.path(self._base.namespace, name), leaving_patch(micro_time(datetime.now(UTC)))
+        path = LEASES.path(self._base.namespace, name)
+        patch = leaving_patch(micro_time(datetime.now(UTC)))
         return await self._api.request(
             "PATCH", path, body=patch, content_type=JSON_PATCH, timeout_seconds=REQUEST_SECONDS
         )
@@ -200,31 +212,33 @@ class FormerLeases:
     def _on_changes(self, reflector: Reflector[JsonObject], changes: Sequence[Change[JsonObject]]) -> None:
         if not reflector.synced.value:
             return
-        names = {change.key[1] for change in changes}
+        names = {name for _, name in (change.key for change in changes)}
         if reflector not in self._followed:  # the first list: a Lease that it lacks does not exist
             self._followed.add(reflector)
             names |= self._leases.keys()
         for name in names & self._leases.keys():
             if (name == self._base.name) is (reflector is self._shared):
                 self._observe_copy(reflector, name)
-                if self._memory is not None and self._leases[name].is_taken:
-                    self._memory.touch(is_urgent=True)  # save the reflector's copy
+                if self._disk_cache is not None and self._leases[name].is_taken:
+                    self._disk_cache.touch(is_urgent=True)  # save the reflector's copy
 
     def _observe_copy(self, reflector: Reflector[JsonObject], name: str) -> None:
         self._observe_lease(name, reflector.objects.get((self._base.namespace, name)))
 
     def _observe_lease(self, name: str, found: JsonObject | None) -> None:
         lease = self._leases[name]
-        was_taken, was_of_kubevip = lease.is_taken, lease.is_of_kubevip
-        was_clear, now = self._is_clear(name), current_time()
+        was_taken = lease.is_taken
+        was_of_kubevip = lease.is_of_kubevip
+        was_clear = self._is_clear(name)
+        now = current_time()
         lease.observe(found, now)
         if lease.is_taken and was_taken and lease.holder:
-            lease.postpone(now + RETRY_SECONDS * self._rng.random())  # most nodes then find it mended
+            lease.postpone(now + RETRY_SECONDS * self._rng.random())  # usually another node repairs it first
         if self._only_waits:
             self._note_use(name)
         elif lease.is_taken != was_taken:
             what = (
-                "the nodes hold its addresses, which they share out by raft" if lease.is_taken else "somebody took it"
+                "these nodes now hold its addresses, and elect by raft" if lease.is_taken else "another holder took it"
             )
             log.info("Lease %s/%s: %s", self._base.namespace, name, what)
         if (self._is_clear(name), lease.is_of_kubevip) != (was_clear, was_of_kubevip):
@@ -240,7 +254,7 @@ class FormerLeases:
         elif lease.holder:
             self._unused.discard(name)
         else:
-            lease.postpone(current_time() + WITHDRAW_SECONDS)  # the next of its Pods takes a released Lease by then
+            lease.postpone(current_time() + WITHDRAW_SECONDS)  # time for another old Pod to take the released Lease
 
     async def _find_owners(self) -> Sequence[JsonObject]:
         body = {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
@@ -251,14 +265,18 @@ class FormerLeases:
         return owners_of(review, self._base.namespace)
 
     async def _take(self, name: str) -> JsonObject:
-        """Write the nodes' record into a Lease, in the version that was decided on."""
-        lease, namespace = self._leases[name], self._base.namespace
-        seen, labels = copy(lease), {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
+        """Write the raft nodes' record into a Lease. The write fails if the Lease has changed since it was seen."""
+        lease = self._leases[name]
+        namespace = self._base.namespace
+        seen = copy(lease)
+        labels = {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
         if self._owners is None or (name == self._base.name and not seen.version):  # its owner may have been deleted
             self._owners = await self._find_owners()
-        path, body = LEASES.path(namespace, name), seen.taken(micro_time(datetime.now(UTC)), self._owners)
+        path = LEASES.path(namespace, name)
+        body = seen.taken(micro_time(datetime.now(UTC)), self._owners)
         if not seen.version:
-            # Unlike a POST, a PUT can be granted by name. Without a version it only creates: else it is Invalid.
+            # RBAC can allow a PUT for a single name, but not a POST. A PUT without a version can only create the Lease.
+            # If the Lease exists, the PUT fails with Invalid.
             metadata = {**inner(body, "metadata"), "namespace": namespace, "name": name, "labels": labels}
             body = {**body, "metadata": metadata}
             return await self._api.request("PUT", path, body=body, timeout_seconds=REQUEST_SECONDS)
@@ -267,22 +285,23 @@ class FormerLeases:
                 "PATCH", path, body=body, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
             )
         except Forbidden:
-            self._owners = []  # a server may let only those set an owner who may delete the Lease
+            self._owners = []  # setting an owner may require permission to delete the Lease
             raise
 
     async def _write_lease(self, name: str) -> None:
-        lease, namespace = self._leases[name], self._base.namespace
+        lease = self._leases[name]
+        namespace = self._base.namespace
         version = lease.version
         try:
             made = await (self._shorten(name) if self._only_waits else self._take(name))
         except (AlreadyExists, Conflict, Invalid, NotFound):
             lease.postpone(current_time() + RETRY_SECONDS)  # another node was faster; the watch will show it
         except ApiError as error:
-            if str(error) != self._trouble:
+            if str(error) != self._last_error:
                 log.warning("cannot take over Lease %s/%s: %s", namespace, name, error)
-            self._trouble = str(error)
-            lease.postpone(current_time() + TROUBLE_SECONDS * self._rng.uniform(0.5, 1))
+            self._last_error = str(error)
+            lease.postpone(current_time() + ERROR_PAUSE_SECONDS * self._rng.uniform(0.5, 1))
         else:
-            self._trouble = ""
+            self._last_error = ""
             if lease.version == version:  # else the watch was faster than the answer, and may know a later holder
                 self._observe_lease(name, kept_lease(as_mapping(made)))

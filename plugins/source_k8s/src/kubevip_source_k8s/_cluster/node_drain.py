@@ -1,4 +1,4 @@
-"""Follows this node's object, so that a node that is cordoned, excluded or without network gives way to others."""
+"""Watches this node's Node object, so that addresses move away if it is cordoned, excluded or has no network."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from anyio import Event, create_task_group, move_on_after
 from kubevip import Latest
 from kubevip_k8s import NODES, Reflector
 from kubevip_k8s.fields import inner, objects
-from kubevip_source_k8s._cluster.memory import remembering_reflector
+from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban
 
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from random import Random
 
     from kubevip_k8s import Api, Change, JsonObject
-    from kubevip_source_k8s._cluster.memory import Memory
+    from kubevip_source_k8s._cluster.disk_cache import DiskCache
 
 log = logging.getLogger("kubevip.k8s")
 
-#: The election has so long to move the addresses without a gap; then this node drops the remaining ones.
+#: The election gets this long to move the addresses without downtime. Then this node drops the remaining addresses.
 MOVE_SECONDS = 3.0
 
 
@@ -52,15 +52,15 @@ def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
 
 
 class NodeDrain:
-    """Calls `on_change` when `reason`, `ban` or `own` changes.
+    """Tracks why this node is drained, and calls `on_change` when `reason`, `ban` or `own` changes.
 
-    `reason` is one of `states`, "deleted", "without network" or "". For a cordon or a lack of network the node is only
-    the last choice: its Pods may still be the only ones of a Service.
+    `reason` is one of `states`, "deleted", "without network" or "". A node that is cordoned or has no network only
+    becomes the last choice, because its Pods may still be the only Pods of a Service.
 
-    :param is_last_resort: a drained node holds the addresses that no other node can, so there is never a `ban`. The
-        label then counts only while some node lacks it: in a cluster of control-plane nodes alone it would drain them
-        all.
-    :param annotation_prefix: `own` has the annotations with this prefix.
+    :param is_last_resort: a drained node still holds the addresses that no other node can hold, so there is never a
+        `ban`. The exclusion label then applies only while some node lacks it. Otherwise it would drain every node of a
+        cluster that has only control-plane nodes.
+    :param annotation_prefix: `own` contains the annotations with this prefix.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class NodeDrain:
         *,
         is_last_resort: bool,
         rng: Random,
-        memory: Memory | None,
+        disk_cache: DiskCache | None,
         on_change: Callable[[], None],
         annotation_prefix: str | None = None,
     ) -> None:
@@ -79,11 +79,14 @@ class NodeDrain:
         self.ban: Ban | None = None
         self.own: JsonObject = {}
         """The "labels" and "annotations" of this node, as they were last known."""
-        self._node, self._states, self._memory, self._on_change = node, states, memory, on_change
+        self._node = node
+        self._states = states
+        self._disk_cache = disk_cache
+        self._on_change = on_change
         self._is_last_resort = is_last_resort
         kept = partial(_kept_with_labels, prefix=annotation_prefix)
-        self._own = remembering_reflector(api, NODES, kept, rng, memory, field_selector=f"metadata.name={node}")
-        self._all = remembering_reflector(api, NODES, _kept, rng, memory)
+        self._own = make_cached_reflector(api, NODES, kept, rng, disk_cache, field_selector=f"metadata.name={node}")
+        self._all = make_cached_reflector(api, NODES, _kept, rng, disk_cache)
         self._needs_others = Event()
         self._was_listed = False
 
@@ -157,7 +160,9 @@ class NodeDrain:
         if found and self._is_last_resort and all(it.get(NodeState.EXCLUDED.value) for it in others):
             found = [state for state in found if state is not NodeState.EXCLUDED]
         lacks_network = any(own.get(_NO_NETWORK) for own in self._own.objects.values())
-        return found[0].value if found else _WITHOUT_NETWORK if lacks_network else ""
+        if found:
+            return found[0].value
+        return _WITHOUT_NETWORK if lacks_network else ""
 
     def _set_reason(self, reason: str) -> None:
         if reason:
@@ -168,8 +173,8 @@ class NodeDrain:
             log.info("node %s is no longer %s: it holds addresses again", self._node, self.reason.value)
         self.reason.set(reason)
         self._on_change()
-        if self._memory is not None:
-            self._memory.touch(is_urgent=True)
+        if self._disk_cache is not None:
+            self._disk_cache.touch(is_urgent=True)
 
     def _update_ban(self) -> None:
         ban = None

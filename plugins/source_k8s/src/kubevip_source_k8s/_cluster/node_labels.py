@@ -1,4 +1,4 @@
-"""Follows the labels of all Nodes, from the first advertisement on that prefers some nodes."""
+"""Watches the labels of all Nodes, but only once an advertisement prefers some nodes over others."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class NodeLabels:
-    """Nothing waits for the list: a node that lacks it takes itself for a preferred one."""
+    """The labels of all Nodes. Nothing waits for the list: until it arrives, this node assumes that it is preferred."""
 
     def __init__(self, api: Api, rng: Random) -> None:
         self._nodes = Reflector(

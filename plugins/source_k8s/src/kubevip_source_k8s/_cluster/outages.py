@@ -1,4 +1,4 @@
-"""Reports addresses without a holder in Events, so that a Service's last Event never names a holder that is gone."""
+"""Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Latest, Snapshot
     from kubevip_source_k8s._cluster.publication import Publication
-    from kubevip_source_k8s._objects.translation import Translator
+    from kubevip_source_k8s._objects.translation.translator import Translator
 
 #: The addresses are reviewed at this interval. An outage is reported when it has lasted longer than a failover can.
-REVIEW_SECONDS, OUTAGE_SECONDS = 2.0, 5.0
+REVIEW_SECONDS = 2.0
+OUTAGE_SECONDS = 5.0
 
-_PER_TURN, _MOST_NODES = 100, 3
+_BATCH_SIZE = 100
+_MAX_NODES = 3
 
 
 @frozen(kw_only=True)
@@ -49,7 +51,9 @@ class OutageReports:
     def __init__(
         self, translator: Translator, publication: Publication, why_nobody_leads: Callable[[str, str], str]
     ) -> None:
-        self._translator, self._publication, self._why_nobody_leads = translator, publication, why_nobody_leads
+        self._translator = translator
+        self._publication = publication
+        self._why_nobody_leads = why_nobody_leads
         self._outages: dict[IPAddress, _Outage] = {}
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
         self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
@@ -63,13 +67,13 @@ class OutageReports:
             for address in (self._outages.keys() | self._reported.keys()) - addresses.keys():
                 self._outages.pop(address, None)
                 self._reported.pop(address, None)
-            async for address in in_turns(addresses, _PER_TURN):
+            async for address in in_turns(addresses, _BATCH_SIZE):
                 self._review(address, groups)
 
     async def _review_groups(self, snapshot: Snapshot) -> dict[str, _Finding]:
         """Return the finding for each group for which this node is a candidate."""
         findings: dict[str, _Finding] = {}
-        async for group in in_turns(snapshot.groups, _PER_TURN):
+        async for group in in_turns(snapshot.groups, _BATCH_SIZE):
             holder = self._publication.node if group.is_leading else group.leader
             if holder is not None or group.has_many_holders:
                 findings[group.name] = _Finding(holder=holder)
@@ -93,15 +97,15 @@ class OutageReports:
             self._report_outage(address, reason)
 
     def _explain_other(self, address: IPAddress) -> str:
-        """Say why an address that this node cannot hold has no holder; "" if it has one, or may have."""
-        if (elsewhere := self._translator.find_elsewhere(address)) is None:
+        """Return why an address that this node cannot hold has no holder, or "" if it may have a holder."""
+        if (remote := self._translator.find_remote_group(address)) is None:
             return ""
-        if elsewhere.nodes is not None and not elsewhere.nodes:
+        if remote.nodes is not None and not remote.nodes:
             return "externalTrafficPolicy is Local, and no node has a ready endpoint"
-        reason = self._why_nobody_leads(elsewhere.election, elsewhere.group)
-        if not reason or elsewhere.nodes is None:
+        reason = self._why_nobody_leads(remote.election, remote.group)
+        if not reason or remote.nodes is None:
             return reason
-        nodes = list_some(sorted(elsewhere.nodes), _MOST_NODES)
+        nodes = list_some(sorted(remote.nodes), _MAX_NODES)
         return f"{reason}; externalTrafficPolicy is Local, so kubevip has to run on a node with an endpoint ({nodes})"
 
     def _report_outage(self, address: IPAddress, reason: str) -> None:
@@ -111,7 +115,10 @@ class OutageReports:
                 reported[key] = reason
 
     def _report_end(self, address: IPAddress, holder: str | None) -> None:
-        """Report the holder. It may not do so itself, because this node may only have lost sight of it."""
+        """Report the holder after an outage.
+
+        The holder may send no Event itself, because the outage may have been visible only to this node.
+        """
         if (reported := self._reported.get(address)) is None:
             return
         note = f"{address} is held by node {holder}" if holder else f"{address} is held again"
@@ -123,6 +130,6 @@ class OutageReports:
             del self._reported[address]
 
     def _send(self, key: Hashable, reason: str, note: str, *, is_warning: bool = True) -> bool:
-        # Nodes that say the same at the same time make one Event, and the next outage makes another one.
+        # Identical reports from several nodes in the same interval make one Event. The next outage makes a new Event.
         when = str(int((current_time() + self._wall_clock_ahead) / OUTAGE_SECONDS))
         return self._publication.try_to_send(key, reason, note, when=when, is_warning=is_warning)

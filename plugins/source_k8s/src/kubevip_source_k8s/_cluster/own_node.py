@@ -1,7 +1,7 @@
-"""Finds out whether the kubelet has taken a virtual IP for the node's own address.
+"""Watches this node's own addresses: its subnets, and whether the kubelet mistakes a virtual IP for its address.
 
-A kubelet without `--node-ip` reports an address of its choice. When that is a virtual IP, the node's Pods and the
-cluster's routes follow an address that moves away.
+A kubelet without `--node-ip` chooses an address itself. If it chooses a virtual IP, the node's Pods and the cluster's
+routes follow an address that can move to another node.
 """
 
 from __future__ import annotations
@@ -25,14 +25,16 @@ if TYPE_CHECKING:
 
 #: Subnets seldom change, and a holder has to read thousands of addresses to find them.
 POLL_SECONDS = 30.0
-#: The pauses grow from this one: at a start kube-vip's leftovers go, which look like the node's own addresses.
+#: The first pause is short, because addresses that kube-vip left behind look like the node's own until they are
+#: removed.
 FIRST_POLL_SECONDS = 2.0
 
 log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 #: The kubelet reports its addresses every 10 s; after that they change with the machine's only.
-FIRST_SECONDS, AGAIN_SECONDS = 15.0, 600.0
+FIRST_SECONDS = 15.0
+AGAIN_SECONDS = 600.0
 
 
 async def follow_subnets(
@@ -44,27 +46,31 @@ async def follow_subnets(
     async def read() -> Subnets:
         return await to_thread.run_sync(lambda: Subnets.of(read_machine()), limiter=limiter)
 
-    on_change(known := await read())
+    known = await read()
+    on_change(known)
     task_status.started()
     pause = FIRST_POLL_SECONDS
     while True:
         await sleep(pause)
         pause = min(1.5 * pause, POLL_SECONDS)
         if (found := await read()) != known:
-            on_change(known := found)
+            known = found
+            on_change(known)
 
 
 class OwnNode:
-    """Reads this node's Node now and then while the node leads a group.
+    """Checks this node's Node object from time to time, while the node leads a group.
 
-    `problem` names the virtual IP that the Node reports, "" for none. Without the right to read the Node it stays
-    empty.
+    `problem` names a virtual IP that the Node reports as its own address. It is "" if there is no such address, or if
+    the Node may not be read.
 
-    :param is_meant: returns whether a Service has an address because it is a node's own.
+    :param is_meant: returns whether a Service was deliberately given a node's own address.
     """
 
     def __init__(self, api: Api, node: str, is_meant: Callable[[IPAddress], bool] = lambda address: False) -> None:
-        self._api, self._node, self._is_meant = api, node, is_meant
+        self._api = api
+        self._node = node
+        self._is_meant = is_meant
         self.problem = ""
         self.requests = 0
         """The number of requests for the Node."""

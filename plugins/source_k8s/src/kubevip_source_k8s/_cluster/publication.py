@@ -1,4 +1,4 @@
-"""Publishes the addresses that a cluster wants, and reports each object's outcome in an Event."""
+"""Publishes the desired state to the core, and reports the outcome for each object in Kubernetes Events."""
 
 from __future__ import annotations
 
@@ -18,38 +18,36 @@ if TYPE_CHECKING:
     from kubevip_k8s import EventWriter, JsonObject
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._objects.request import AddressRequest
-    from kubevip_source_k8s._objects.translation import Translation, Translator
+    from kubevip_source_k8s._objects.translation.translator import Translation, Translator
 
 log = logging.getLogger("kubevip.k8s")
 
 #: The reporting controller of Events.
 CONTROLLER = "kubevip.io/source-k8s"
 
-#: Changes that come together are published together: a rollout changes the endpoints of a Service several times within
-#: a moment. One change costs a millisecond and less in all, so a cluster in which something changes all the time costs
-#: 2 % of a processor at most.
+#: Changes are batched for this long, because a rollout changes a Service's endpoints several times in quick succession.
+#: One update costs at most a millisecond, so a constantly changing cluster costs at most 2 % of a CPU.
 PAUSE_SECONDS = 0.05
-#: So many objects are translated in one go, each in a tenth of a millisecond; then other tasks run.
+#: The number of translation steps, of about 0.1 ms each, before other tasks get to run.
 SLICE = 20
 #: How often the source checks whether everything was listed; a refused list wakes no task.
 POLL_SECONDS = 1.0
 #: How long changes of the held addresses are gathered.
 GATHER_SECONDS = 0.2
 
-_MOST_LINES = 20
-#: Advice is sent only if it still holds after this time: a cloud provider gives a new Service its address within a
+_MAX_LINES = 20
+#: Advice is sent only if it still applies after this time. A cloud provider gives a new Service its address within a
 #: second.
 ADVICE_SECONDS = 5.0
 
 
 class Publication:
-    """Translates and publishes after each `touch`, and follows the outcome.
+    """Translates and publishes the desired state after each `touch`, and sends Events about the result.
 
-    :param about: returns the object and its kind for an owner's name ("Service shop/web"); Events are about that
-        object.
-    :param owner: returns that name for the key of a request.
-    :param granted: called with the addresses that each object is granted.
-    :param complete: returns the snapshot of a translation.
+    :param about: takes an owner's name, such as "Service shop/web", and returns the object for Events and its kind.
+    :param owner: returns the owner's name for the key of a request.
+    :param assigned: called with the addresses that are assigned to each object.
+    :param complete: turns a translation into the desired state to publish.
     """
 
     def __init__(
@@ -60,13 +58,18 @@ class Publication:
         node: str,
         about: Callable[[str], tuple[JsonObject, str] | None],
         owner: Callable[[Hashable], str],
-        granted: Callable[[PersistentMap[Hashable, tuple[IPAddress, ...]]], None] = lambda granted: None,
+        assigned: Callable[[PersistentMap[Hashable, tuple[IPAddress, ...]]], None] = lambda assigned: None,
         complete: Callable[[Translation], Desired] = lambda translation: translation.desired,
     ) -> None:
         self.snapshots = 0
         """The number of published snapshots."""
-        self._translator, self._event_writer, self.node = translator, event_writer, node
-        self._about, self._owner, self._on_granted, self._complete = about, owner, granted, complete
+        self._translator = translator
+        self._event_writer = event_writer
+        self.node = node
+        self._about = about
+        self._owner = owner
+        self._on_assigned = assigned
+        self._complete = complete
         self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
         self._problems: Mapping[str, Problem] = {}
         self._other_problems: tuple[Problem, ...] = ()
@@ -82,8 +85,8 @@ class Publication:
         """
         old = [f"kubevip cannot see changes of the cluster, and goes on with what it knows: {api}"] if api else []
         lines = list(self._problems)
-        more = [f"and {len(lines) - _MOST_LINES} more; the log has all"] if len(lines) > _MOST_LINES else []
-        return [*old, *lines[:_MOST_LINES], *more]
+        more = [f"and {len(lines) - _MAX_LINES} more; the log has all"] if len(lines) > _MAX_LINES else []
+        return [*old, *lines[:_MAX_LINES], *more]
 
     def touch(self, *, again: bool = False) -> None:
         """Note a change; `again`: publish even an unchanged result."""
@@ -98,7 +101,7 @@ class Publication:
         self.touch()
 
     async def run(self, feed: Feed, is_ready: Callable[[], bool]) -> None:
-        """Publish until cancelled; nothing before `is_ready`: an unlisted object could be taken for removed."""
+        """Publish until cancelled. Wait for `is_ready` first, because an object that is not listed looks deleted."""
         while not is_ready():
             with move_on_after(POLL_SECONDS):
                 await self._wakeup.wait()
@@ -109,7 +112,8 @@ class Publication:
             self._wakeup = Event()
             while self._translator.work(SLICE):
                 await checkpoint()
-            translation, self.is_pending = self._translator.now, False
+            translation = self._translator.now
+            self.is_pending = False
             if (desired := self._complete(translation)) != self._published:
                 self._published = desired
                 self.snapshots += 1
@@ -117,12 +121,14 @@ class Publication:
             if (now := (self._other_problems, translation.problems)) != self._found:
                 self._found = now
                 self._report_problems()
-            self._on_granted(translation.granted)
+            self._on_assigned(translation.assigned)
             await sleep(PAUSE_SECONDS)
 
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Send Events about the holders of addresses, and about failures to hold them, until cancelled."""
-        seen, held, failed = Snapshot(), dict[str, float | None](), dict[str, str]()
+        seen = Snapshot()
+        held = dict[str, float | None]()
+        failed = dict[str, str]()
         while True:
             snapshot = status.value
             for problem in () if snapshot.config_problems == seen.config_problems else snapshot.config_problems:
@@ -133,7 +139,8 @@ class Publication:
                     held.pop(name, None)
                 elif name not in held or held[name] != vip.held_since:
                     held[name] = vip.held_since
-                    what, when = f"is held by node {self.node}", f"{vip.held_since}"
+                    what = f"is held by node {self.node}"
+                    when = f"{vip.held_since}"
                     self._send_address_event(vip.address, "AddressHeld", what, when=when, is_warning=False)
                 if vip is None or vip.health.level is not Level.FAILED:
                     failed.pop(name, None)
@@ -155,7 +162,8 @@ class Publication:
         """Log each new problem, and send it as an Event."""
         further, found = self._found
         problems = (*further, *(problem for some in found.values() for problem in some))
-        before, self._problems = self._problems, {str(problem): problem for problem in problems}
+        before = self._problems
+        self._problems = {str(problem): problem for problem in problems}
         for line, problem in self._problems.items():
             if line not in before:
                 is_warning = problem.severity is Severity.WARNING
@@ -163,7 +171,7 @@ class Publication:
                 self.send_event(problem.place.file, "Ignored" if is_warning else "Refused", line)
 
     def try_to_send(self, key: Hashable, reason: str, note: str, *, when: str, is_warning: bool) -> bool:
-        """Send an Event about the object of a request; return False if it has to wait for the rate limit."""
+        """Send an Event about the object of a request. Return False, without sending, if the rate limit is reached."""
         owner = self._owner(key)
         if (about := self._about(owner)) is not None and not self._event_writer.has_room(about[0]):
             return False
@@ -181,7 +189,7 @@ class Publication:
 
 
 class Advice:
-    """Sends the advice of each address request.
+    """Sends an Event for each piece of advice in an address request, such as "this Service has no address yet".
 
     :param send: takes the owner of the request, the reason and the note.
     """
@@ -203,7 +211,8 @@ class Advice:
         """Send the advice that still holds after a while, until cancelled."""
         while True:
             await self._wakeup.wait()
-            self._wakeup, due = Event(), tuple(self._waiting)
+            self._wakeup = Event()
+            due = tuple(self._waiting)
             await sleep(ADVICE_SECONDS)
             for key in due:
                 if (request := self._waiting.pop(key, None)) is not None:

@@ -10,10 +10,10 @@ from anyio import CancelScope, create_task_group, move_on_after
 
 from kubevip import Latest
 from kubevip_k8s import SERVICES
-from kubevip_source_k8s._cluster.memory import remembering_reflector
+from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, kept_service, kept_service_with_labels
-from kubevip_source_k8s._objects.terms import PLACES
+from kubevip_source_k8s._objects.settings import PLACES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip import Problem
     from kubevip_k8s import Api, Change, JsonObject, Reflector
     from kubevip_k8s.fields import Key
-    from kubevip_source_k8s._cluster.memory import Memory
+    from kubevip_source_k8s._cluster.disk_cache import DiskCache
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.request import AddressRequest
@@ -31,33 +31,33 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.k8s")
 
-#: A failure that is no refusal wakes no task.
+#: Failures other than refusals wake no task, so they are polled at this interval.
 POLL_SECONDS = 1.0
 
 
 class Scope:
-    """A namespace, or the whole cluster, that is read by itself: a forbidden scope delays no other.
+    """One namespace, or the whole cluster. Scopes are read separately, so a forbidden scope delays no other scope.
 
-    With `endpoints: auto` there are two kinds of endpoints. The second is tried once the server has refused the first,
-    and the kind that is listed first stays for as long as the source runs.
+    With `endpoints: auto`, the scope tries EndpointSlices first, and Endpoints if the server refuses EndpointSlices. It
+    keeps the kind that it lists first for as long as the source runs.
 
-    :param namespace: None: all.
+    :param namespace: None means all namespaces.
     """
 
     def __init__(
-        self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, memory: Memory | None
+        self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, disk_cache: DiskCache | None
     ) -> None:
         needs_labels = config.pools is not None and config.pools.metallb is not None
-        self.services: Reflector[JsonObject] = remembering_reflector(
-            api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, memory, namespace
+        self.services: Reflector[JsonObject] = make_cached_reflector(
+            api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, disk_cache, namespace
         )
         kinds = ENDPOINTS_BY.values() if config.endpoints is EndpointsFrom.AUTO else [ENDPOINTS_BY[config.endpoints]]
         self._kinds: dict[Reflector[EndpointList], str] = {
-            remembering_reflector(api, resource, kept, rng, memory, namespace): resource.kind
+            make_cached_reflector(api, resource, kept, rng, disk_cache, namespace): resource.kind
             for resource, kept in kinds
         }
         self._runs: dict[Reflector[EndpointList], CancelScope] = {}
-        self._memory = memory
+        self._disk_cache = disk_cache
         self.needs_endpoints = Latest(False)
         """Whether any Service has ever depended on endpoints; until then they are not listed."""
         self.has_endpoints = Latest(False)
@@ -106,8 +106,8 @@ class Scope:
                 tg.start_soon(follow, each)
 
     def _may_replace(self, first: Reflector[EndpointList], second: Reflector[EndpointList]) -> bool:
-        """Return whether the first kind is refused, or the server is away and the second has a saved copy."""
-        has_copy = self._memory is not None and self._memory.recall(second.path) is not None
+        """Return whether the first kind is refused, or the server is unreachable and the second has a saved copy."""
+        has_copy = self._disk_cache is not None and self._disk_cache.recall(second.path) is not None
         return bool(first.refusal.value or (first.problem and has_copy))
 
     def _on_endpoints(
@@ -117,7 +117,7 @@ class Scope:
             return
         for other in self._kinds.keys() - {reflector}:
             if other.problem:
-                log.info("follows %s in the place of %s", reflector.path, other.path)
+                log.info("follows %s instead of %s", reflector.path, other.path)
             del self._kinds[other]
             self._runs[other].cancel()
         if reflector.synced.value and not self.has_endpoints.value:

@@ -1,4 +1,8 @@
-"""The source of `mode: services`: the Services of one namespace, or of all, of type LoadBalancer, with endpoints."""
+"""The source for `mode: services`: watches Services of type LoadBalancer and their endpoints.
+
+This module connects the parts: `Scope` reads the objects, `Translator` computes the desired state, `Publication` hands
+it to the core, and `StatusWriter` writes the addresses back into the Services.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,8 @@ from kubevip_source_k8s._objects.advertising import Advertising
 from kubevip_source_k8s._objects.kept import EndpointIndex
 from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
-from kubevip_source_k8s._objects.terms import source_name, terms_of
-from kubevip_source_k8s._objects.translation import Translator
+from kubevip_source_k8s._objects.settings import make_settings, source_name
+from kubevip_source_k8s._objects.translation.translator import Translator
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
@@ -36,14 +40,14 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
     from kubevip_k8s.pools import Pools
-    from kubevip_source_k8s._cluster.memory import Memory
+    from kubevip_source_k8s._cluster.disk_cache import DiskCache
     from kubevip_source_k8s._config import K8sSourceConfig, Share
     from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
 
 
-#: An election that has just opened may know no leader for so long.
+#: An election that has just opened may know no leader for this long.
 SETTLE_SECONDS = 3.0
 
 
@@ -57,17 +61,20 @@ class ServicesSource:
         *,
         node: str,
         rng: Random,
-        memory: Memory | None = None,
+        disk_cache: DiskCache | None = None,
         machine: Callable[[], Machine] | None = None,
         why_nobody_leads: Callable[[str, str], str] = lambda election, group: "",
     ) -> None:
         """Make the source; it sends no request before `run`.
 
-        :param memory: saves the known objects beyond the end of the process.
-        :param machine: reads the devices of this node; None: its subnets are not known.
+        :param disk_cache: saves the known objects beyond the end of the process.
+        :param machine: reads the interfaces of this node; None: its subnets are not known.
         :param why_nobody_leads: see `Host.why_nobody_leads`.
         """
-        self._api, self._config, self._memory, self._machine = api, config, memory, machine
+        self._api = api
+        self._config = config
+        self._disk_cache = disk_cache
+        self._machine = machine
         self._rules = Rules(
             load_balancer_class=config.load_balancer_class,
             only_class=config.only_class,
@@ -82,9 +89,9 @@ class ServicesSource:
             has_events=config.events,
             shared=config.share.addresses if config.share is not None else (),
         )
-        self._scopes = [Scope(api, config, namespace, rng, memory) for namespace in config.namespaces or (None,)]
+        self._scopes = [Scope(api, config, namespace, rng, disk_cache) for namespace in config.namespaces or (None,)]
         self._endpoint_index = EndpointIndex()
-        terms = terms_of(config, node)
+        settings = make_settings(config, node)
         self._former: FormerLeases | None = None
         if config.former_lease is not None:
             self._former = FormerLeases(
@@ -92,11 +99,11 @@ class ServicesSource:
                 config.former_lease,
                 with_local=config.former_local_leases,
                 rng=rng,
-                memory=memory,
+                disk_cache=disk_cache,
                 on_taken=self._on_taken,
                 only_waits=config.pools is not None and config.pools.metallb is not None,
             )
-        self._translator = Translator(terms) if self._former is None else Translator(terms, self._former.may_hold)
+        self._translator = Translator(settings) if self._former is None else Translator(settings, self._former.may_hold)
         self._translator.set_held_elsewhere(frozenset(self._rules.shared))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
@@ -106,7 +113,7 @@ class ServicesSource:
             node=node,
             about=self._about,
             owner=lambda key: OWNER + "/".join(cast("Key", key)),
-            granted=self._grant,
+            assigned=self._on_assigned,
             complete=self._firewall.complete,
         )
         self._why_nobody_leads = why_nobody_leads
@@ -118,7 +125,7 @@ class ServicesSource:
             lambda address: cast("tuple[Key, ...]", self._translator.sharers(address)),
             ip_mode="Proxy" if config.balances else "VIP",
             source=source_name(config),
-            group=terms.group,
+            group=settings.group,
             is_pending=self._is_pending,
             rng=rng,
             may_patch=config.may_patch,
@@ -126,14 +133,14 @@ class ServicesSource:
             is_held_elsewhere=lambda address: address in self._translator.held_elsewhere,
         )
 
-        self._own_node = OwnNode(api, node, self._translator.is_of_node)
+        self._own_node = OwnNode(api, node, self._translator.is_node_address)
         self._drain = NodeDrain(
             api,
             node,
             config.drain_when,
             is_last_resort=config.last_resort,
             rng=rng,
-            memory=memory,
+            disk_cache=disk_cache,
             on_change=self._on_drain,
             annotation_prefix=config.peer_annotations,
         )
@@ -142,14 +149,16 @@ class ServicesSource:
         self._node_labels = NodeLabels(api, rng)
         self._pool_maps: PoolMaps | None = None
         if config.pools is not None:
-            self._pool_maps = PoolMaps(api, config.pools, rng, memory.recall if memory is not None else lambda _: None)
+            self._pool_maps = PoolMaps(
+                api, config.pools, rng, disk_cache.recall if disk_cache is not None else lambda _: None
+            )
         self._translator.knows_endpoints = lambda: all(it.has_endpoints.value for it in self._scopes)
         self._update_announcer()
 
     async def run(self, feed: Feed) -> None:
         """Publish the Services' addresses and listeners, now and after each change, until cancelled."""
-        if self._memory is not None:
-            await self._memory.load()
+        if self._disk_cache is not None:
+            await self._disk_cache.load()
         async with create_task_group() as tg:
             if self._machine is not None:
                 await tg.start(follow_subnets, self._machine, self._on_subnets)
@@ -168,8 +177,8 @@ class ServicesSource:
                 tg.start_soon(self._drain.run)
             if self._config.share is not None and self._config.share.group is not None:
                 tg.start_soon(self._follow_shared_group, self._config.share, feed.status)
-            if self._memory is not None:
-                tg.start_soon(self._memory.keep, reflectors)
+            if self._disk_cache is not None:
+                tg.start_soon(self._disk_cache.run, reflectors)
             for scope in self._scopes:
                 tg.start_soon(scope.services.run, partial(self._on_services, scope))
                 tg.start_soon(scope.follow_endpoints, self._on_endpoints)
@@ -236,7 +245,7 @@ class ServicesSource:
         return self._config.bgp is not None or self._pool_maps is not None
 
     def _is_ready(self) -> bool:
-        """Return whether each readable collection has been listed once, and there is such a collection."""
+        """Return whether every readable collection has been listed once, and some Services could be listed."""
         if (self._needs_labels and not self._drain.is_read) or (self._pool_maps is not None and self._pools is None):
             return False
         if not self._drain.is_known or (self._former is not None and not self._former.is_known):
@@ -247,7 +256,7 @@ class ServicesSource:
         return self._publication.is_pending or any(service in scope.waiting for scope in self._scopes)
 
     def _on_services(self, scope: Scope, changes: Sequence[Change[JsonObject]]) -> None:
-        self._remember()
+        self._schedule_save()
         has_changed = not self._publication.snapshots  # an empty first list is a change, too
         for change in changes:
             is_gone = change.kind is ChangeKind.DELETED
@@ -272,8 +281,9 @@ class ServicesSource:
         return has_changed
 
     async def _follow_shared_group(self, share: Share, status: Latest[Snapshot]) -> None:
-        """Add the addresses of the shared group to those that something else holds; DNS or DHCP may change them."""
-        seen, found = Snapshot(), dict[str, "IPAddress"]()
+        """Treat the addresses of the shared group as held elsewhere. DNS or DHCP may change those addresses."""
+        seen = Snapshot()
+        found = dict[str, "IPAddress"]()
         while True:
             snapshot = status.value
             for name, vip in snapshot.vips_since(seen).items():
@@ -335,13 +345,13 @@ class ServicesSource:
         drain = self._drain
         is_drained = bool(drain.reason.value) and not drain.is_last_choice
         self._translator.set_drained(is_drained, drain.ban, is_last_choice=drain.is_last_choice)
-        self._remember()
+        self._schedule_save()
         self._update_announcer()
         self._publication.touch()
 
     def _on_pools(self, pools: Pools) -> None:
         self._pools = pools
-        self._remember()
+        self._schedule_save()
         self._on_node_labels()
 
     def _on_node_labels(self) -> None:
@@ -350,7 +360,8 @@ class ServicesSource:
 
     def _update_announcer(self) -> None:
         """Apply the Node's labels and annotations, and the pools: they choose the peers and the advertisements."""
-        labels, annotations = labels_of(self._drain.own, "labels"), labels_of(self._drain.own, "annotations")
+        labels = labels_of(self._drain.own, "labels")
+        annotations = labels_of(self._drain.own, "annotations")
         advertising = Advertising()
         if self._pools is not None:
             advertising = Advertising(pools=self._pools, labels=labels, nodes=self._node_labels.needed_for(self._pools))
@@ -360,12 +371,12 @@ class ServicesSource:
         announcer, self._peer_problems = make_announcer(self._config, labels, annotations, advertising.peers)
         self._translator.announcers = (announcer,) if self._config.bgp is not None or advertising.peers else ()
 
-    def _remember(self) -> None:
-        if self._memory is not None:
-            self._memory.touch()
+    def _schedule_save(self) -> None:
+        if self._disk_cache is not None:
+            self._disk_cache.touch()
 
     def _on_endpoints(self, changes: Sequence[Change[EndpointList]]) -> None:
-        self._remember()
+        self._schedule_save()
         has_changed = not self._publication.snapshots
         for service in self._endpoint_index.apply_changes(changes):
             if self._translator.serves(service):
@@ -373,5 +384,5 @@ class ServicesSource:
         if has_changed:
             self._publication.touch()
 
-    def _grant(self, granted: PersistentMap[Hashable, tuple[IPAddress, ...]]) -> None:
-        self._writer.granted(cast("PersistentMap[Key, tuple[IPAddress, ...]]", granted))
+    def _on_assigned(self, assigned: PersistentMap[Hashable, tuple[IPAddress, ...]]) -> None:
+        self._writer.set_assigned(cast("PersistentMap[Key, tuple[IPAddress, ...]]", assigned))

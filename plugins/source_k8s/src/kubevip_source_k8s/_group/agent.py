@@ -50,10 +50,10 @@ log = logging.getLogger("kubevip.k8s")
 #: The pause after a failure.
 RETRY_SECONDS = 2.0
 
-#: The Secret is read this often. A watch would take more rights to Secrets than released manifests grant.
+#: The polling interval of the Secret. A watch would need more permissions than the released manifests grant.
 SECRET_SECONDS = 15.0
 
-#: It is read this often while the next epoch may start. The first node of that epoch waits for several such pauses.
+#: The polling interval while the next epoch may start. The first node of that epoch waits for several intervals.
 URGENT_SECONDS = 0.5
 
 #: In a large cluster the nodes that do not vote pause for longer, this much for each node.
@@ -68,9 +68,9 @@ GOODBYE_SECONDS = 2.0
 
 
 class GroupAgent:
-    """Keeps the group file of the node `node`, and its part of the record on the Secret.
+    """Keeps the group file of `node` up to date, and this node's part of the epoch record on the Secret.
 
-    :param incarnation: of this process. By it the election knows that the file has been brought up to date.
+    :param incarnation: the incarnation of this process. It tells the election that the group file is up to date.
     """
 
     def __init__(self, api: Api, config: K8sGroupConfig, *, node: str, rng: Random, incarnation: int = 0) -> None:
@@ -110,15 +110,16 @@ class GroupAgent:
                     await self._changed.wait()
 
     async def record_stop(self) -> None:
-        """Record that this voter has stopped, if its election closes too. Takes a few seconds at most, and never fails.
+        """Record on the Secret that this voter has stopped, provided that its election closes too.
 
-        The node then needs the API server to start again. So nothing is recorded unless the API server answers now.
+        A node with this record needs the API server to start again, so nothing is recorded unless the API server
+        responds now. This method takes a few seconds at most, and never fails.
         """
         if self._node not in texts(self._files.fields, "voters"):
             return
         with suppress(ApiError, GroupError, OSError):
             with move_on_after(CLOSE_SECONDS, shield=True):
-                while (await self._files.read_member())[1]:
+                while (await self._files.read_member()).is_running:
                     await sleep(MEMBER_SECONDS / 10)
             with move_on_after(GOODBYE_SECONDS, shield=True):
                 while not await self._try_to_record_stop():
@@ -132,7 +133,7 @@ class GroupAgent:
         if record is None or member is None or member.is_running:
             return True
         await self._files.suspend()
-        if (await self._files.read_member())[1]:  # it was opened again before it could see the file
+        if (await self._files.read_member()).is_running:  # it was opened again before it could see the file
             return True
         try:
             await self._secret.write_record(secret, with_stopped(record, self._node, member))
@@ -152,13 +153,15 @@ class GroupAgent:
 
     async def _read_member(self, secret: JsonObject) -> MemberReport | None:
         """Return the report of the election; None if no election has ever used the group file."""
-        report, is_running = await self._files.read_member()
-        return read_report(parse_object(report), founding_of(secret), is_running=is_running) if report else None
+        state = await self._files.read_member()
+        if not state.report:
+            return None
+        return read_report(parse_object(state.report), founding_of(secret), is_running=state.is_running)
 
     async def _synchronize(self) -> float:
         """Read the record, take the next step, and write the group file. Return the seconds until the next round."""
         secret = await self._secret.read_or_fill(self._files.secret_copy)
-        if secret_file(secret) != self._files.secret_copy:  # a new group gets its time to form
+        if secret_file(secret) != self._files.secret_copy:  # a new raft cluster needs time to form
             await self._files.save_secret_copy(secret_file(secret))
             self._rules = EpochRules(self._node, current_time())
         founding = founding_of(secret)
@@ -199,10 +202,10 @@ class GroupAgent:
         )
 
     async def _write_record(self, secret: JsonObject, before: EpochRecord, decision: Decision) -> bool:
-        """Write the record if that is needed; return False if the manifest gives no right to keep a record.
+        """Write the record if necessary. Return False if the manifest gives no permission to keep a record.
 
-        A write that has timed out may still arrive, and say that this node has stopped. So a suspension ends only after
-        a later write, which makes the API server refuse the earlier one.
+        A write that timed out may still arrive, and state that this node has stopped. So a suspension ends only after a
+        later write has succeeded, which makes the API server refuse the earlier write.
         """
         record = decision.record
         ends_suspension = self._files.is_suspended and not decision.is_suspended

@@ -1,4 +1,4 @@
-"""The files of the agent `k8s-group` in the state directory. With them a node can start while the API is away."""
+"""The files of the agent `k8s-group` in the state directory, which let a node start without the API server."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, to_thread
+from attrs import frozen
 
 from kubevip import save_file
 from kubevip_source_k8s._objects.quorum.group import parse_object
@@ -16,6 +17,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kubevip_k8s import JsonObject
+
+
+@frozen(kw_only=True)
+class ElectionState:
+    """The last `report` of this node's election ("" if it has never run), and whether the election runs now."""
+
+    report: str
+    is_running: bool
 
 
 class GroupFiles:
@@ -64,13 +73,13 @@ class GroupFiles:
         await to_thread.run_sync(save_file, self._path, format_group_file(fields), limiter=self._limiter)
         self.fields = fields
 
-    async def read_member(self) -> tuple[str, bool]:
-        """Return the report of this node's election, "" if it has never run, and whether it runs now."""
+    async def read_member(self) -> ElectionState:
+        """Read the state of this node's election from its report and its lock file."""
         return await to_thread.run_sync(self._read_member, limiter=self._limiter)
 
-    def _read_member(self) -> tuple[str, bool]:
+    def _read_member(self) -> ElectionState:
         is_running = _is_locked(self._path.with_suffix(".lock"))
-        return _read_text(self._path.with_suffix(".member")), is_running
+        return ElectionState(report=_read_text(self._path.with_suffix(".member")), is_running=is_running)
 
     def _write(self, fields: JsonObject, key: str) -> None:
         """Write both files, in the order that the election needs.

@@ -1,4 +1,4 @@
-"""Knows the Nodes of the cluster."""
+"""Provides the list of the cluster's Nodes to the agent `k8s-group`."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 REQUEST_SECONDS = 10.0
 PAGE_OBJECTS = 100
 
-#: Without the right to watch Nodes they are listed, more and more seldom.
+#: Without permission to watch Nodes, they are listed at growing intervals.
 FIRST_PAUSE_SECONDS = 15.0
 LONGEST_PAUSE_SECONDS = 3600.0
 
 
 class NodeList:
-    """The Nodes of the cluster: watched, or listed now and then if the manifest gives no right to watch."""
+    """The Nodes of the cluster: watched, or listed now and then if the manifest gives no permission to watch."""
 
     def __init__(self, api: Api, rng: Random, on_change: Callable[[], None]) -> None:
         self._api = api
@@ -46,7 +46,7 @@ class NodeList:
             self._on_change()
 
     async def get(self, *, is_urgent: bool) -> list[NodeInfo]:
-        """Return the Nodes. The list may be out of date; without a watch it may be so by an hour unless `is_urgent`."""
+        """Return the Nodes, possibly out of date. Without a watch they may be an hour old, unless `is_urgent`."""
         if self._watch.synced.value and not self._watch.problem:
             return list(self._watch.objects.values())
         if is_urgent or current_time() >= self._list_at:

@@ -1,8 +1,8 @@
-"""Reads and writes the Secret of the nodes that elect among themselves.
+"""Reads and writes the Secret that the nodes need to elect among themselves.
 
-The manifest brings the Secret empty. A node that finds it so fills it with a key; the API lets only one node do that.
-Emptying the Secret replaces the key. A Secret that a tool has replaced with the manifest's gets the same key back, from
-the copy that each node keeps.
+The manifest creates the Secret empty. The first node that finds it empty writes a key into it; the API server lets only
+one such write succeed. An administrator replaces the key by emptying the Secret. If a tool replaces the Secret with the
+manifest's version, the nodes restore the same key from their local copies.
 """
 
 from __future__ import annotations
@@ -91,11 +91,11 @@ class GroupSecret:
             return await self._patch(patch)
         except Forbidden:
             if inner(secret, "data"):
-                return secret  # the rights of the first manifests permit no mark
+                return secret  # the first manifests do not allow writing the annotation
             raise
 
     async def _create(self, secret: JsonObject) -> JsonObject:
-        """Create the Secret, which the rights of earlier manifests permit."""
+        """Create the Secret. Only earlier manifests allow this."""
         path = SECRETS.path(self._config.namespace)
         try:
             return await self._api.request("POST", path, body=secret, timeout_seconds=REQUEST_SECONDS)

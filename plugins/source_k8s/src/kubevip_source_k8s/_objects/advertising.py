@@ -1,4 +1,4 @@
-"""Decides by the advertisements of named pools whether this node announces an address, and how. Pure.
+"""Uses the advertisements of named pools to decide whether and how this node announces an address. No I/O.
 
 All nodes must put an address into the same group, so the choice of the group never depends on the node.
 """
@@ -29,12 +29,15 @@ ANYCAST = "services-anycast"
 
 @frozen(kw_only=True)
 class Announcement:
-    """How this node announces one address; the default is the source's own way.
+    """How this node announces one address. The default values mean the source's own announcers.
 
-    `is_here`: this node may hold the address. `is_on_segment`: the source's announcers are used, on `interfaces`
-    alone if there are any; else, with `is_everywhere`, on all devices if none has the address's subnet. `routes` go to
-    the peers. `needs_own_group`: nodes differ in whether, how gladly, or on which device, they hold the address.
-    `is_second_choice`: another node is preferred.
+    :param is_here: this node may hold the address.
+    :param is_on_segment: the source's announcers are used, on the local network segment.
+    :param interfaces: if not empty, the address is announced only on these interfaces.
+    :param routes: the BGP routes to advertise to the peers.
+    :param needs_own_group: nodes differ in whether they may hold the address, in preference, or in the interface.
+    :param is_everywhere: announce on all interfaces if no interface is in the address's subnet.
+    :param is_second_choice: another node is preferred.
     """
 
     is_here: bool = True
@@ -52,11 +55,11 @@ class Announcement:
 
     @property
     def is_silent(self) -> bool:
-        """Whether no advertisement covers the address. It has a holder all the same, which writes the status."""
+        """Whether no advertisement covers the address. The address still has a holder, which writes the status."""
         return self.is_here and not self.is_on_segment and not self.routes
 
     def apply(self, vip: VirtualIP, subnets: Subnets, *, is_alone: bool) -> VirtualIP:
-        """Return the virtual IP with its announcers and its device.
+        """Return the virtual IP with its announcers and its interface.
 
         :param is_alone: the address has a group of its own, so it cannot be a part of an aggregate.
         """
@@ -65,7 +68,7 @@ class Announcement:
         if self.is_anycast:
             vip = evolve(vip, announcers=("address",), interface="lo")
         elif self.interfaces:
-            vip = evolve(vip, interface=subnets.choose_device(vip.address, self.interfaces))
+            vip = evolve(vip, interface=subnets.choose_interface(vip.address, self.interfaces))
         also_on = [it for it in self.interfaces if it != vip.interface]
         if self.is_everywhere and vip.interface == "auto" and subnets.lack(vip.address):
             also_on = ["*"]
@@ -95,12 +98,13 @@ def _options_of(route: Route, address: IPAddress, *, is_alone: bool) -> dict[str
 
 
 def _score(advertisements: Sequence[Advertisement], labels: Mapping[str, str]) -> int:
-    """Return how much these advertisements prefer a node; one that does not select the node adds nothing."""
+    """Return how strongly the advertisements prefer a node. Only advertisements that select the node add to it."""
     preferred = (each for it in advertisements if it.nodes.match(labels) for each in it.preferred)
     return sum(weight for weight, nodes in preferred if nodes.match(labels))
 
 
-_USUAL, _SILENT = Announcement(), Announcement(is_on_segment=False)
+_USUAL = Announcement()
+_SILENT = Announcement(is_on_segment=False)
 
 
 @frozen(kw_only=True)
@@ -142,13 +146,14 @@ class Advertising:
         if not on_segment:
             return Announcement(is_here=bool(routes) or not covering, is_on_segment=False, routes=routes)
         own = [it for it in on_segment if it.nodes.match(self.labels)]
-        has_any_device, has_preference = not all(it.interfaces for it in own), any(it.preferred for it in on_segment)
+        has_any_interface = not all(it.interfaces for it in own)
+        has_preference = any(it.preferred for it in on_segment)
         return Announcement(
             is_here=bool(own),
-            interfaces=() if has_any_device else tuple(dict.fromkeys(name for it in own for name in it.interfaces)),
+            interfaces=() if has_any_interface else tuple(dict.fromkeys(name for it in own for name in it.interfaces)),
             routes=routes,
             needs_own_group=all(it.nodes or it.interfaces for it in on_segment) or has_preference,
-            is_everywhere=has_any_device and pool.is_of_metallb,
+            is_everywhere=has_any_interface and pool.is_of_metallb,
             is_second_choice=has_preference and _score(on_segment, self.labels) < self._best_score(on_segment),
         )
 

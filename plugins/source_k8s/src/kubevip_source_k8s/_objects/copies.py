@@ -1,4 +1,4 @@
-"""Converts the kept fields of a cluster's objects to lines of JSON, and back. Pure."""
+"""Converts the cached objects of a cluster to and from JSON lines, the format of the disk cache. No I/O."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FORMAT = 1
 
 @frozen(kw_only=True)
 class Copy:
-    """The objects of one collection, which has the path `path` in the API, as they were at `version`."""
+    """The cached objects of the collection at the API path `path`, as of the resourceVersion `version`."""
 
     path: str
     version: str
@@ -43,7 +43,9 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
 
     :raises ValueError: when the lines are not in the format of `lines_of`.
     """
-    head, copies, objects = dict[str, Any](), list[Copy](), dict[Key, Any]()
+    head = dict[str, Any]()
+    copies = list[Copy]()
+    objects = dict[Key, Any]()
     for line in lines:
         value: Any = json.loads(line)
         match value:

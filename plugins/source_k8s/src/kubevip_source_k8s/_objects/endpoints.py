@@ -1,8 +1,8 @@
-"""Finds the backends of a port of a Service: in EndpointSlices, or in Endpoints of an old cluster.
+"""Finds the backends for a port of a Service, in EndpointSlices or in the Endpoints of an old cluster. No I/O.
 
-Pure. A port of a Service is found among the ports of its endpoints by its name, which both bear, and its protocol; the
-numbers differ, because an endpoint's is the target port. Where the Service is not known, and with it the name, the only
-port of the protocol is taken, else the one of the same number.
+A Service's port is matched to an endpoint's port by name and protocol. The numbers may differ, because the endpoint has
+the target port. If the Service, and so the name, is unknown, the only port with that protocol is used, or else the port
+with the same number.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SERVICE_NAME = "kubernetes.io/service-name"
 
 @frozen(kw_only=True)
 class ServicePort:
-    """A port of a Service: `name` is None where the Service is not known, "" where its only port has none."""
+    """A port of a Service. `name` is None if the Service is unknown, and "" if its only port has no name."""
 
     number: int
     protocol: str = "TCP"
@@ -54,7 +54,8 @@ def endpoints_of_slice(value: JsonObject) -> tuple[Endpoint, ...]:
     found: list[Endpoint] = []
     ports = tuple(_ports(objects(value, "ports")))
     for item in objects(value, "endpoints"):
-        conditions, node = inner(item, "conditions"), intern(text(item, "nodeName"))
+        conditions = inner(item, "conditions")
+        node = intern(text(item, "nodeName"))
         # discovery/v1: ready absent means unknown, to be taken for true; serving defaults to ready
         is_ready = conditions.get("ready") is not False
         serving = conditions.get("serving")
@@ -91,7 +92,7 @@ def all_of(parts: Sequence[tuple[Endpoint, ...]]) -> tuple[Endpoint, ...]:
 
 
 def _joined(one: Endpoint, other: Endpoint) -> Endpoint:
-    """Put two mentions of an address together: a slice may be copied while it is moved, or list other ports."""
+    """Merge two entries for one address. An endpoint may be in two slices while it moves, or with different ports."""
     return Endpoint(
         address=one.address,
         node=one.node or other.node,
@@ -155,9 +156,9 @@ def backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int =
 
 
 def resting_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[Backend, ...]:
-    """Return the backends of one port that take no new connections and keep their open ones.
+    """Return the backends of one port that get no new connections but keep their open connections.
 
-    They are the endpoints that are listed still, and not ready: kube-proxy leaves their connections alone, too.
+    These are the endpoints that are still listed but not ready. kube-proxy keeps their connections too.
     """
     some_are_ready = any(it.is_ready for it in endpoints)
     resting = [it for it in endpoints if not (it.is_ready if some_are_ready else it.is_serving)]

@@ -1,7 +1,7 @@
 """Reads the entries that kube-vip's cloud provider writes into a ConfigMap, under the key `plndr-services`.
 
-Pure. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`; unknown
-keys are ignored. Text that is no such list is refused as a whole; an invalid entry is refused alone.
+No I/O. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`;
+unknown keys are ignored. Text that is no such list is refused as a whole; an invalid entry is refused alone.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _NO_UDP = (
 )
 
 #: An object of the API holds 1.5 MiB; this many entries of the usual length fill half of it.
-MOST_ENTRIES = 5000
+MAX_ENTRIES = 5000
 
 
 @frozen(kw_only=True)
@@ -92,10 +92,10 @@ def _listed(written: object, places: Places) -> list[JsonObject]:
         return []  # the provider leaves null when the last Service is gone
     if (listed := as_sequence(services)) is not services:
         raise ConfigError([places.problem('expected {"services": [...]}; kubevip keeps the last good list', *path)])
-    if len(listed) > MOST_ENTRIES:
-        message = f"expected at most {MOST_ENTRIES} services; kubevip keeps the last good list"
+    if len(listed) > MAX_ENTRIES:
+        message = f"expected at most {MAX_ENTRIES} services; kubevip keeps the last good list"
         raise ConfigError([places.problem(message, *path)])
-    # an item that is no mapping stands in as an empty one, so that it is refused under its own index
+    # An item that is not a mapping becomes an empty mapping, so that it is refused under its own index.
     return list(map(as_mapping, listed))
 
 
@@ -110,7 +110,7 @@ def _repetition(
     requests: Mapping[str, AddressRequest],
     listed: Mapping[tuple[object, ...], AddressRequest],
 ) -> str:
-    """Describe how an entry repeats an earlier one, which counts, with the remedy; "" if it is new."""
+    """Return a problem and its remedy if an entry duplicates an earlier entry, or else "". The earlier entry wins."""
     (port,) = request.ports
     if (other := listed.get(_listener(request))) is not None:
         (address,) = other.addresses
@@ -134,7 +134,9 @@ def _listener(request: AddressRequest) -> tuple[object, ...]:
 def _read_request(
     entry: JsonObject, namespace: str, owner: str, index: int, permitted: Sequence[Network]
 ) -> AddressRequest:
-    name, port, protocol = text(entry, "serviceName"), entry.get("port"), text(entry, "type").upper() or "TCP"
+    name = text(entry, "serviceName")
+    port = entry.get("port")
+    protocol = text(entry, "type").upper() or "TCP"
     if not name:
         raise ValueError('missing "serviceName"')
     if not isinstance(port, int) or isinstance(port, bool) or not 1 <= port <= 65535:

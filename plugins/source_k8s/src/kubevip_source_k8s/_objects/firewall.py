@@ -1,6 +1,6 @@
-"""Writes the sections of the agents `egress` and `port-filter` from the Services. Pure.
+"""Builds the configuration of the agents `egress` and `port-filter` from the Services. No I/O.
 
-The sections are made anew from each translation, so no rule outlives its Service, its Pod or its address.
+The sections are built again from each translation, so no rule outlives its Service, its Pod or its address.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from attrs import evolve
 from kubevip import AgentItem, Instance, Kind, Section
 from kubevip_k8s.fields import text, texts
 from kubevip_source_k8s._objects.request import Egress
-from kubevip_source_k8s._objects.terms import PLACES
+from kubevip_source_k8s._objects.settings import PLACES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import AddressRequest, Network
 
 EGRESS = "egress"
-_PORTS, _ALLOWED, _DENIED = "egress-destination-ports", "egress-allowed-networks", "egress-denied-networks"
+_PORTS = "egress-destination-ports"
+_ALLOWED = "egress-allowed-networks"
+_DENIED = "egress-denied-networks"
 _INTERNAL = "egress-no-internal-traffic"
 #: The annotations that are read, those that ask for the default behaviour, and one that kube-vip wrote.
 EGRESS_ANNOTATIONS = (
@@ -33,7 +35,7 @@ EGRESS_ANNOTATIONS = (
     *("egress-ipv6", "egress-internal", "egress-detect-api-server", "egress-nftables-table"),
 )
 #: Each allowed network and port is one rule of the kernel.
-MOST_ITEMS = 32
+MAX_ITEMS = 32
 #: kube-vip's assumption where no Node has a network of Pods.
 _USUAL_POD_NETWORK = ip_network("10.0.0.0/16")
 #: The answers of a DHCP server to a renewal go to the address.
@@ -50,8 +52,8 @@ def read_egress(annotation: Callable[[str], str]) -> Egress | None:
 
     def listed(name: str) -> list[str]:
         items = [it.strip() for it in annotation(name).split(",") if it.strip()]
-        if len(items) > MOST_ITEMS:
-            raise ValueError(f"{name}: expected at most {MOST_ITEMS} items, got {len(items)}")
+        if len(items) > MAX_ITEMS:
+            raise ValueError(f"{name}: expected at most {MAX_ITEMS} items, got {len(items)}")
         return items
 
     def networks(name: str) -> tuple[Network, ...]:
@@ -104,11 +106,11 @@ def egress_rules(
             }
 
 
-def open_ports(granted: Iterable[tuple[AddressRequest, Sequence[IPAddress]]]) -> dict[str, list[str]]:
+def open_ports(assigned: Iterable[tuple[AddressRequest, Sequence[IPAddress]]]) -> dict[str, list[str]]:
     """Return the ports of each address. An address is left out if it is a node's own, or a Service wants no filter."""
     ports: dict[IPAddress, list[str]] = {}
     unfiltered: set[IPAddress] = set()
-    for request, addresses in granted:
+    for request, addresses in assigned:
         unfiltered.update(it for it in addresses if request.is_unfiltered or str(it) in request.of_nodes)
         for address in addresses:
             listed = ports.setdefault(address, [_DHCP_CLIENT])

@@ -1,8 +1,8 @@
-"""Keeps of each object of a cluster only the fields that are read later.
+"""Reduces each Kubernetes object to the fields that the source reads, to save memory. No I/O.
 
-Pure. An object of the API is ten times the size of the fields that are read: it has managed fields, labels, annotations
-of other programs, and each endpoint's reference. With thousands of Services that is most of the memory of the process.
-The endpoints of a Service arrive piece by piece, and are kept together here.
+A complete object is ten times larger, because of managed fields, labels, other programs' annotations, and a reference
+for each endpoint. With thousands of Services that would be most of the process's memory. `EndpointIndex` collects the
+endpoints of a Service, which arrive in several objects.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, REQUEST_ANNOT
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
-from kubevip_source_k8s._objects.request import MOST_PORTS
+from kubevip_source_k8s._objects.request import MAX_PORTS
 from kubevip_source_k8s._objects.service import PREFIX, SOURCES_ANNOTATION
 from kubevip_source_k8s._objects.status import WRITTEN
 
@@ -44,7 +44,8 @@ class EndpointList:
 
 def kept_service(value: JsonObject) -> JsonObject:
     """Return the kept fields of a Service: its requests, its ports, and the addresses in its status."""
-    metadata, spec = inner(value, "metadata"), inner(value, "spec")
+    metadata = inner(value, "metadata")
+    spec = inner(value, "spec")
     kept = _picked(metadata, (*_IDENTITY, "creationTimestamp", "deletionTimestamp"))
     annotations = inner(metadata, "annotations")
     if ours := {
@@ -54,7 +55,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     }:
         kept["annotations"] = ours
     asked = _picked(spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity"))
-    ports = objects(spec, "ports")[: MOST_PORTS + 1 if asked.get("type") == "LoadBalancer" else None]
+    ports = objects(spec, "ports")[: MAX_PORTS + 1 if asked.get("type") == "LoadBalancer" else None]
     asked["ports"] = [_picked(port, ("name", "port", "protocol")) for port in ports]
     if sources := texts(spec, "loadBalancerSourceRanges"):
         asked["loadBalancerSourceRanges"] = sources
@@ -68,7 +69,8 @@ def kept_service(value: JsonObject) -> JsonObject:
 
 def kept_service_with_labels(value: JsonObject) -> JsonObject:
     """Return the kept fields of a Service, and the labels by which MetalLB's advertisements select it."""
-    kept, labels = kept_service(value), inner(value, "metadata", "labels")
+    kept = kept_service(value)
+    labels = inner(value, "metadata", "labels")
     if not labels or text(value, "spec", "type") != "LoadBalancer":
         return kept
     return {**kept, "metadata": {**inner(kept, "metadata"), "labels": labels}}

@@ -16,7 +16,7 @@ from kubevip_k8s.pools import read_peer_address
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.advertising import BGP
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED
-from kubevip_source_k8s._objects.terms import PLACES
+from kubevip_source_k8s._objects.settings import PLACES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -25,8 +25,12 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
 
 _KEY = re.compile(r"(?:bgp-peers-([0-9]{1,3})-)?(node-asn|src-ip|peer-asn|peer-ip|bgp-pass|peer-multi-hop)")
+_AS_TRANS = 23456  # RFC 6793
 _MULTIHOP = 50  # kube-vip's value
-_MOST_PEERS, _MOST_FURTHER, _LONGEST_PASSWORD = 16, 48, 80  # the announcer takes 64 peers
+# the announcer takes 64 peers
+_MAX_PEERS = 16
+_MAX_FURTHER = 48
+_LONGEST_PASSWORD = 80
 
 
 def make_announcer(
@@ -45,14 +49,16 @@ def make_announcer(
             annotated |= {str(it["address"]): it for it in _read_peers(values, has_asn="asn" in section)}
         except ValueError as error:
             problems.append(f"BGP peer {number} of the annotations {config.peer_annotations}/... is left out: {error}")
-    added = [*list(annotated.values())[:_MOST_PEERS], *(it.section for it in further[:_MOST_FURTHER])]
-    if len(further) > _MOST_FURTHER:
-        problems.append(f"{len(further)} BGPPeers select this node; it peers with the first {_MOST_FURTHER}")
+    added = [*list(annotated.values())[:_MAX_PEERS], *(it.section for it in further[:_MAX_FURTHER])]
+    if len(further) > _MAX_FURTHER:
+        problems.append(f"{len(further)} BGPPeers select this node; it peers with the first {_MAX_FURTHER}")
     if added and isinstance(peers := section.get("peers", ()), list | tuple):
         section["peers"] = [*peers, *added]
     is_excluded = labels.get(EXCLUDED, "false") not in NOT_EXCLUDED
     if is_excluded and NodeState.EXCLUDED in config.drain_when and not config.last_resort:
-        section["peers"] = []  # a router takes one peering of each address, and the control plane's Pod may want it
+        section[
+            "peers"
+        ] = []  # a router accepts one BGP session from each address, and the control plane's Pod may want it
     made = Section(provider=BGP, data=section, places=PLACES.below("bgp"))
     return Instance(kind=Kind.ANNOUNCER, name=BGP, section=made), problems
 
@@ -66,7 +72,7 @@ def _group_by_peer(annotations: Mapping[str, str]) -> dict[int, dict[str, str]]:
 
 
 def _read_peers(values: Mapping[str, str], *, has_asn: bool) -> Iterator[dict[str, object]]:
-    """Yield a peer for each address, in a form that the announcer accepts: a refusal would cost all peerings.
+    """Yield a peer for each address. Values are validated here, because one invalid peer would end all BGP sessions.
 
     :raises ValueError: naming the annotation.
     """
@@ -85,7 +91,7 @@ def _read_peers(values: Mapping[str, str], *, has_asn: bool) -> Iterator[dict[st
 
 def _read_asn(values: Mapping[str, str], key: str) -> int:
     text = values.get(key, "")
-    if not re.fullmatch(r"[0-9]{1,10}", text) or not 0 < int(text) < 1 << 32 or int(text) == 23456:
+    if not re.fullmatch(r"[0-9]{1,10}", text) or not 0 < int(text) < 1 << 32 or int(text) == _AS_TRANS:
         raise ValueError(f"{key}: expected the number of an AS, got {text[:20]!r}")
     return int(text)
 

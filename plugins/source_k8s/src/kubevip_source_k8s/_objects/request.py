@@ -24,7 +24,7 @@ _PROXIES = {"tcp": "tcp", "udp": "nft"}
 Network = IPv4Network | IPv6Network
 
 #: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
-MOST_PORTS = 100
+MAX_PORTS = 100
 
 
 def balancers_of(
@@ -82,16 +82,20 @@ class Egress:
 
 @frozen(kw_only=True)
 class AddressRequest:
-    """Addresses, and ports on them that lead to the endpoints of `service`.
+    """The addresses that one object asks for, and the ports on them that lead to the endpoints of `service`.
 
-    `rank` orders the requests that ask for the same address: the smallest gets it. `owner` is how problems name the
-    object, "Service shop/web"; `path` is the request's place in the object, and `ports_at` where below that the ports
-    are named. `only_local`: only a node that has an endpoint of its own may hold the addresses. `sources`: only clients
-    of these networks are let in, all clients where there are none. `has_affinity`: all connections of one client
-    address go to one endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank.
-    `advice`: reason and note of Events about conditions that are no errors. `lease`: the object's own Lease, which the
-    holder of its addresses needs. `is_unfiltered`: all ports of its addresses stay open. `of_nodes`: its addresses
-    that are nodes' own, as texts.
+    :param owner: the object's name in problems, such as "Service shop/web".
+    :param path: where the request is within the object.
+    :param ports_at: where the ports are, below `path`.
+    :param only_local: only a node with an endpoint of the Service may hold the addresses.
+    :param sources: only clients from these networks are admitted. Empty means all clients.
+    :param has_affinity: sticky sessions: all connections from one client address go to the same endpoint.
+    :param rank: orders the requests for the same address. The smallest rank wins.
+    :param shown: the addresses in the object's status. The object keeps them whatever its rank.
+    :param advice: the reason and note of each Event about a condition that is not an error.
+    :param lease: the object's own Lease, which the holder of its addresses needs.
+    :param is_unfiltered: all ports of the addresses stay open.
+    :param of_nodes: those of the addresses that are nodes' own addresses, as text.
     """
 
     owner: str
@@ -136,30 +140,30 @@ class AddressRequest:
         address: IPAddress,
         first: AddressRequest,
         taken: Mapping[tuple[int, str], str],
-        placing: AddressRequest | None = None,
+        interface_owner: AddressRequest | None = None,
     ) -> str:
-        """Return why this request cannot share `address` with `first`; "" if it can.
+        """Return why this request cannot share `address` with `first`, or "" if it can.
 
-        :param taken: the label of the request that has each port (number, protocol) of the address.
-        :param placing: the sharer that names the device, if one does.
+        :param taken: for each port (number, protocol) of the address, the label of the request that uses the port.
+        :param interface_owner: the request that already shares the address and names an interface, if there is one.
         """
         is_agreed = address in self.shown or (self.sharing_key and self.sharing_key == first.sharing_key)
         if self.service[0] != first.service[0] and not is_agreed:
             return f"{first.label}, of another namespace, already uses it"
-        if placing is not None and self.interface not in ("auto", placing.interface):
-            return f"{placing.label} already uses it on interface {placing.interface}; use the same one"
+        if interface_owner is not None and self.interface not in ("auto", interface_owner.interface):
+            return f"{interface_owner.label} already uses it on interface {interface_owner.interface}; use the same one"
         for port in self.ports:
             if (other := taken.get((port.number, port.protocol))) is not None:
                 return f"{other} already uses port {port.number}/{port.protocol} of it; choose another port or address"
         return ""
 
     def places_with(self, group: Place) -> Places:
-        """Return the places of its virtual IP, whose group is written at `group` and not in the object."""
+        """Return where to report problems of the virtual IP. Problems of its group are reported at `group`."""
         return Places(root=self.places.root, inner={("group",): group})
 
 
 def places_of(owner: str, path: tuple[str | int, ...] = ()) -> Places:
-    """Return the places of an object of the cluster, or of its field at `path`: there are no lines, but paths."""
+    """Return where to report problems of a Kubernetes object, or of its field at `path`."""
     return Places(root=Place(file=owner, path=path))
 
 

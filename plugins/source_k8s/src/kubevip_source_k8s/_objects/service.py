@@ -1,8 +1,8 @@
-"""Reads the address request of a Service of type LoadBalancer.
+"""Reads the address request of a Service of type LoadBalancer. No I/O.
 
-Pure. The class says whether a Service is ours; its annotation or its specification says which addresses it gets. An
-address that another load balancer left in the status counts only inside the source's `addresses`: that may be a
-controller that still runs, or one that writes the addresses of nodes there.
+`loadBalancerClass` decides whether kubevip serves a Service. An annotation or the spec names its addresses. An address
+that another load balancer left in the status is used only if it is within the source's `addresses`, because that
+controller may still be running, or may write the addresses of nodes there.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from kubevip_k8s.pools import (
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.firewall import EGRESS, EGRESS_ANNOTATIONS, read_egress
-from kubevip_source_k8s._objects.request import MOST_PORTS, AddressRequest, places_of, read_address
+from kubevip_source_k8s._objects.request import MAX_PORTS, AddressRequest, places_of, read_address
 from kubevip_source_k8s._objects.status import is_marked
 
 if TYPE_CHECKING:
@@ -50,26 +50,30 @@ if TYPE_CHECKING:
 PREFIX = "kube-vip.io/"
 #: How problems name a Service: this, its namespace, a slash and its name.
 OWNER = "Service "
-ADDRESSES, INTERFACE, IGNORE = "loadbalancerIPs", "serviceInterface", "ignore"
-LEASE, UNFILTERED = "leaseName", "ignore-service-security"
+ADDRESSES = "loadbalancerIPs"
+INTERFACE = "serviceInterface"
+IGNORE = "ignore"
+LEASE = "leaseName"
+UNFILTERED = "ignore-service-security"
 #: Kubernetes' older way to write `spec.loadBalancerSourceRanges`: one text, with commas (k8s.io/cloud-provider).
 SOURCES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
-#: Annotations that need no warning: those that are understood; those that kube-vip wrote itself; and those that ask for
-#: the default behaviour, or for less.
+#: The annotations that cause no warning: kubevip supports them, kube-vip wrote them itself, or they ask for no more
+#: than the default behaviour.
 EXPECTED = (
     *(ADDRESSES, INTERFACE, IGNORE),
     *("vipHost", "active-endpoint", "active-endpoint-ipv6"),
     *("allow-reconcile-without-endpoints", UNFILTERED, LEASE),
     *EGRESS_ANNOTATIONS,
 )
-#: Annotations of a Service with a lease: those that the agent `dhcp` reads, and those that it has no need of.
+#: The annotations that cause no warning on a Service with a DHCP lease. The agent `dhcp` reads them or does not need
+#: them.
 OF_DHCP = ("hwaddr", "requestedIP", "loadbalancerHostname", "macvlanName", "dhcp-broadcast")
-#: The most unknown annotations of one Service that get a warning.
-MOST_WARNINGS = 16
+#: The maximum number of unknown annotations of one Service that get a warning.
+MAX_WARNINGS = 16
 
 #: More addresses than a dual-stack Service can use are a mistake.
-MOST_ADDRESSES = 16
+MAX_ADDRESSES = 16
 _PROTOCOLS = ("TCP", "UDP")
 
 _NO_ADDRESS = (
@@ -85,22 +89,25 @@ _NOT_LEASED = (
     "manifest with --dhcp"
 )
 _CLIENT_HIDDEN = (
-    "the Pods see the node in the place of the client, because kubevip's proxy opens connections of its own; with "
+    "the Pods see the node instead of the client, because kubevip's proxy opens connections of its own; with "
     "`balance: kube-proxy` or `proxy: nft` they see the client"
 )
 
 
 @frozen(kw_only=True)
 class Rules:
-    """The rules for Services: which are ours, which addresses they may have, and which program balances.
+    """The settings that decide which Services kubevip serves, and which addresses they may have.
 
-    `only_class`: a Service without a class is not ours. `only_allocated`: it has only the addresses that the cloud
-    provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can filter
-    clients, and keep each at one endpoint; kube-proxy does both by itself. `hides_clients`: the proxy opens TCP
-    connections of its own. `one_per_family`: a Service gets a second address of a family only if its status has that
-    already. `has_leases`: each Service has a Lease. `has_egress`: the annotations of egress count. Without
-    `has_events`, only the log can name a Service that another load balancer served. A Service may ask for the
-    `shared` addresses despite `permitted` and `only_allocated`.
+    :param only_class: Services without a `loadBalancerClass` are ignored.
+    :param only_allocated: a Service gets only the addresses that the cloud provider wrote into its status, which users
+        cannot edit.
+    :param knows_clients: kubevip's proxy supports source ranges and sticky sessions. kube-proxy does both itself.
+    :param hides_clients: the proxy opens its own TCP connections, so Pods do not see the client's address.
+    :param one_per_family: a Service gets a second address of a family only if its status already has that address.
+    :param has_leases: each Service has its own Lease.
+    :param has_egress: the egress annotations apply.
+    :param has_events: if False, a Service that another load balancer served is reported in the log instead.
+    :param shared: a Service may ask for these addresses despite `permitted` and `only_allocated`.
     """
 
     load_balancer_class: str = KUBE_VIP_CLASS
@@ -118,7 +125,7 @@ class Rules:
 
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
-    """Return whether the Service asks this source for its addresses."""
+    """Return whether this source is responsible for the Service."""
     is_deleted = inner(service, "metadata").get("deletionTimestamp")
     return not is_deleted and is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
 
@@ -170,7 +177,8 @@ class _Reader:
     """Reads one Service and collects its problems."""
 
     def __init__(self, service: JsonObject, places: Places) -> None:
-        self._service, self._places = service, places
+        self._service = service
+        self._places = places
         self.shown = ingress_addresses(service)
         self.problems: list[Problem] = []
 
@@ -182,7 +190,8 @@ class _Reader:
 
     def _requested(self, rules: Rules) -> tuple[tuple[str, ...], str]:
         """Return the field that names the Service's addresses, and its text; an empty text if none does."""
-        service, path = self._service, ("status", "conditions")
+        service = self._service
+        path = ("status", "conditions")
         found = find_request(service)
         is_shared = {it.strip() for it in found[1].split(",")} <= set(map(str, rules.shared))
         if rules.only_allocated and not is_shared:
@@ -194,13 +203,14 @@ class _Reader:
         path, asked = self._requested(rules)
         if not asked and not rules.only_allocated and not is_marked(self._service):
             inside = (it for it in self.shown if any(it in network for network in rules.permitted))
-            path, asked = ("status", "loadBalancer"), ",".join(map(str, inside))
+            path = ("status", "loadBalancer")
+            asked = ",".join(map(str, inside))
             if self.shown and not asked and not rules.has_events:
                 message = f"{self.shown[0]} is only in the status, and is not served; name it in {PREFIX + ADDRESSES}"
                 self._problem(message, *path, severity=Severity.WARNING)
         parts = [part.strip() for part in asked.split(",") if part.strip()]
-        if len(parts) > MOST_ADDRESSES:
-            self._problem(f"expected at most {MOST_ADDRESSES} addresses, got {len(parts)}", *path)
+        if len(parts) > MAX_ADDRESSES:
+            self._problem(f"expected at most {MAX_ADDRESSES} addresses, got {len(parts)}", *path)
             return
         seen: set[IPAddress] = set()
         for part in filter(None, (leased_address(self._service) if it == BY_DHCP else it for it in parts)):
@@ -232,9 +242,9 @@ class _Reader:
     def ports(self, rules: Rules) -> Iterator[ServicePort]:
         """Yield the ports. Where kube-proxy balances, they only decide which Services may share an address."""
         listed = objects(self._service, "spec", "ports")
-        if rules.balances and len(listed) > MOST_PORTS:
-            self._problem(f"kubevip balances the first {MOST_PORTS} ports only; split the Service", "spec", "ports")
-        for index, port in enumerate(listed[:MOST_PORTS]):
+        if rules.balances and len(listed) > MAX_PORTS:
+            self._problem(f"kubevip balances the first {MAX_PORTS} ports only; split the Service", "spec", "ports")
+        for index, port in enumerate(listed[:MAX_PORTS]):
             protocol = text(port, "protocol") or "TCP"
             if rules.balances and protocol not in _PROTOCOLS:
                 self._problem(
@@ -280,7 +290,7 @@ class _Reader:
             return None
 
     def interface(self) -> str:
-        """Return the device that the Service names, else that of its pool."""
+        """Return the interface that the Service names, else that of its pool."""
         annotation = PREFIX + INTERFACE if self._annotation(INTERFACE) else POOL_INTERFACE
         if not (name := text(self._service, "metadata", "annotations", annotation).strip()):
             return "auto"
@@ -323,7 +333,7 @@ class _Reader:
         names = [name.removeprefix(PREFIX) for name in annotations if name.startswith(PREFIX)]
         known = (*EXPECTED, *OF_DHCP) if asks_for_dhcp(self._service) else EXPECTED
         unknown = [name for name in names if name not in known and self._annotation(name) not in ("", "false")]
-        for name in sorted(unknown)[:MOST_WARNINGS]:
+        for name in sorted(unknown)[:MAX_WARNINGS]:
             message = "kubevip does not know this annotation, and ignores it"
             self._problem(message, "metadata", "annotations", PREFIX + name, severity=Severity.WARNING)
         if rules.balances and not rules.knows_clients and self.wants_affinity:

@@ -1,9 +1,9 @@
-"""Makes the patches for the status of a Service.
+"""Builds the patches for the status of a Service. No I/O.
 
-Pure. The patch names the version of the object that it was made from: if the object has changed since, the server
-refuses with 409, and the next version is looked at. With the addresses it writes an annotation that says which source
-wrote them: so they can be distinguished from those of another load balancer when the Service is not ours any more, by
-another node and after a restart, too. (The right to write the status permits that; no other one is needed.)
+Each patch carries the resourceVersion that it was built from. If the Service has changed since, the server responds
+with 409, and the writer checks the next version. Together with the addresses, a patch writes an annotation that names
+the source. So any node can tell kubevip's addresses from those of another load balancer, even after a restart or when
+kubevip no longer serves the Service. Permission to write the status is enough to write this annotation.
 """
 
 from __future__ import annotations
@@ -106,9 +106,9 @@ def is_marked(service: JsonObject) -> bool:
 
 
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
-    """Return the merge patch that removes the status that `source` wrote; None where it wrote none.
+    """Return the merge patch that removes the status that `source` wrote, or None if `source` wrote no status.
 
-    Addresses that another writer has set since are left alone.
+    Addresses that another writer has set since then are left alone.
     """
     written, _, writer = _mark_of(service).partition(" ")
     if writer != source:
@@ -123,7 +123,7 @@ def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
 
 
 def knows_ip_mode(answer: JsonObject) -> bool:
-    """Return whether a server that was sent `ipMode` kept it; older ones than 1.29 drop it silently."""
+    """Return whether the server kept the `ipMode` that it was sent. Servers before 1.29 drop it silently."""
     return any("ipMode" in item for item in ingress_of(answer))
 
 

@@ -1,1 +1,1 @@
-"""Reads from objects of the cluster which nodes elect among themselves, and which Lease they replace."""
+"""Reads from Kubernetes objects which nodes elect among themselves by raft, and which Lease they replace."""

@@ -1,4 +1,4 @@
-"""The reason why this node may hold no address, and whether that leaves a Service without a holder. Pure."""
+"""Describes why this node may hold no address, and detects when that leaves a Service without a holder. No I/O."""
 
 from __future__ import annotations
 
@@ -12,31 +12,33 @@ if TYPE_CHECKING:
 #: kubeadm gives it to every node of the control plane.
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 
-#: These values exclude nothing, as in Kubernetes' service controller (strconv.ParseBool); any other does, also none.
+#: These values of the label do not exclude a node, as in Kubernetes' service controller (strconv.ParseBool). Any other
+#: value does, including the empty value.
 NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
 
 @frozen(kw_only=True)
 class Ban:
-    """`node` may hold no address, because it is `reason`. The nodes `others` may; None: they are not known yet."""
+    """`node` may hold no address because of `reason`. The nodes in `others` may. None means they are not known yet."""
 
     node: str
     reason: str
     others: frozenset[str] | None
 
     def explain(self, candidates: Collection[str] | None) -> str:
-        """Return the problem and remedy if no node may hold a Service that this one could; else "".
+        """Return a problem and its remedy if the ban leaves a Service without any possible holder, or else "".
 
-        :param candidates: the nodes with its endpoints, for the policy Local; None: any node would do.
+        :param candidates: the nodes with its endpoints, for externalTrafficPolicy Local; None: any node would do.
         """
         if self.others is None or self.reason != "excluded":
             return ""
         if candidates is None:
-            is_dark, which = not self.others, "all nodes"
+            has_no_holder = not self.others
+            which = "all nodes"
         else:
-            is_dark = self.node in candidates and self.others.isdisjoint(candidates)
+            has_no_holder = self.node in candidates and self.others.isdisjoint(candidates)
             which = "all nodes with its endpoints"
-        if not is_dark:
+        if not has_no_holder:
             return ""
         return (
             f"no node may hold its address: {which} are excluded from load balancers. "

@@ -43,8 +43,9 @@ GIVE_UP_SECONDS = 10.0
 class EpochRecord:
     """The record on the Secret.
 
-    `voters` were set by the entry `index` of the election's log; they are empty if nobody knows them. `promise_seconds`
-    is the longest time for which a holder may still count on them. `revision` makes every write a change.
+    `voters` are the voters as of the entry `index` in the election's log. They are empty if no node knows them.
+    `promise_seconds` is the longest time for which a holder may still rely on their promises. `revision` increases with
+    each write, so that every write changes the Secret.
     """
 
     epoch: int = 0
@@ -120,7 +121,7 @@ class EpochRules:
         has_evidence = self._has_enough(record, record.stopped, nodes)
         if now - self._suspended_since > GIVE_UP_SECONDS and not has_evidence:
             self._leaderless_since = now
-            # Some node that said `leaderless` has fallen silent. The others will say it again.
+            # A node that stated `leaderless` has stopped responding. The remaining nodes will state it again.
             record = evolve(record, leaderless=frozenset())
             return Decision(record=without_statements(record, self._node), is_suspended=False)
         if self._find_overdue_seconds(record, member, nodes, now) < 0:
@@ -138,7 +139,7 @@ class EpochRules:
         return Decision(record=record, is_suspended=True)
 
     def list_silent(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> list[str]:
-        """Return the nodes whose silence prevents the next epoch; none while this node has a quorum, or soon may."""
+        """Return the unresponsive nodes that block the next epoch. Empty while this node has a quorum, or may soon."""
         known = record.leaderless | record.stopped
         is_overdue = self._find_overdue_seconds(record, member, nodes, now) >= LEADERLESS_SECONDS
         if not is_overdue or self._has_enough(record, known, nodes):

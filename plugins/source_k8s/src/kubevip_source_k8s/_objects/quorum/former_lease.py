@@ -1,11 +1,14 @@
-"""A Lease by which addresses were held before the nodes elected among themselves. Pure.
+"""Tracks a Lease that decided the holder before the nodes elected among themselves by raft. No I/O.
 
-In a rolling update Pods that elect by it, kubevip's or kube-vip's, hold the addresses while they hold the Lease. When
-it is free, one of the new nodes takes it for all of them: the record lasts for as long as a Lease can. So it needs no
-renewal, and no old elector holds after an outage of the API. It ends with the installation, in one of two ways:
+During a rolling update, old Pods of kubevip or kube-vip hold the addresses while they hold the Lease. When the Lease is
+free, one new node takes it on behalf of all new nodes, with the longest possible duration. So the Lease needs no
+renewal, and no old Pod can take it after an outage of the API server. When kubevip is uninstalled, the Lease ends in
+one of two ways:
 
-- A node that stops shortens the record, and the other nodes lengthen it again. After the last node it runs out.
-- The Pods' service account owns the Lease, so Kubernetes deletes it with the manifest. The Pods have no rights by then.
+- A node that stops shortens the duration, and the remaining nodes lengthen it again. After the last node has stopped,
+  the Lease expires.
+- The Pods' service account owns the Lease, so Kubernetes deletes the Lease together with the manifest. The Pods have
+  lost their permissions by then.
 """
 
 from __future__ import annotations
@@ -22,9 +25,9 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import JsonObject
 
-#: The most that the API takes (int32): 68 years. Electors wait for the duration in the record, not for their own
-#: setting.
-FOR_GOOD_SECONDS = 2**31 - 1
+#: The maximum that the API server accepts (int32): 68 years. Electors wait for the duration in the Lease, not for their
+#: own setting.
+MAX_LEASE_SECONDS = 2**31 - 1
 
 #: A missing Lease may have had a holder a moment ago. A holder writes it again within a second or two.
 VACANT_SECONDS = 5.0
@@ -35,7 +38,7 @@ UNKNOWN_SECONDS = 15.0
 #: An elector that releases a Lease leaves no holder, and this duration.
 _RELEASED_SECONDS = 1
 
-#: kube-vip releases its Lease first, and removes its addresses then; it gets so long for that. kubevip needs no time.
+#: kube-vip releases its Lease before it removes its addresses, so this node waits this long. kubevip needs no wait.
 WITHDRAW_SECONDS = 2.0
 
 #: The identity of a kubevip: node, incarnation, and a random number. kube-vip's is the name of its node.
@@ -66,16 +69,20 @@ def leaving_patch(stamp: str) -> list[JsonObject]:
 
 
 class FormerLease:
-    """The known state of one Lease. Times are readings of one clock, given by the caller.
+    """The known state of one Lease. The caller provides all times, from one clock.
 
-    `is_taken`: the Lease belongs to the nodes that elect among themselves, which may hold its addresses. `holder`: its
-    holder otherwise, "" for none. `free_at`: from when on it may be written; infinity: it is not known yet.
-    `is_of_kubevip`: its last known holder is a kubevip, of whatever release. `is_long`: its record is that
-    of running nodes. `has_owner`: it is deleted with some other object.
+    - `is_taken`: the Lease belongs to the raft nodes, so they may hold its addresses.
+    - `holder`: the identity of the holder, or "".
+    - `free_at`: when this node may write the Lease. Infinity until the Lease has been observed.
+    - `is_of_kubevip`: the last known holder is a kubevip of any release.
+    - `is_long`: the raft nodes hold the Lease with the longest duration, as they do while they run.
+    - `has_owner`: the Lease has an owner reference, so Kubernetes deletes it with its owner.
     """
 
     def __init__(self) -> None:
-        self.is_taken, self.holder, self.free_at = False, "", math.inf
+        self.is_taken = False
+        self.holder = ""
+        self.free_at = math.inf
         self.is_of_kubevip = self.is_long = self.has_owner = False
         self._record: object = None
         self.version = ""
@@ -85,16 +92,19 @@ class FormerLease:
         """Record the Lease as the API has it; None: there is no such Lease."""
         spec = inner(lease, "spec")
         record = (lease is not None, dict(spec))
-        self.version, self.has_owner = version_of(lease), bool(objects(lease, "metadata", "ownerReferences"))
+        self.version = version_of(lease)
+        self.has_owner = bool(objects(lease, "metadata", "ownerReferences"))
         if record == self._record:
             return  # a new version with the same record is no renewal
-        self._record, self.holder = record, text(spec, "holderIdentity")
+        self.holder = text(spec, "holderIdentity")
+        self._record = record
         if self.holder:
             self.is_of_kubevip = self.holder == RAFT_HOLDER or _KUBEVIP.fullmatch(self.holder) is not None
         seconds = spec.get("leaseDurationSeconds")
-        self.is_long = self.holder == RAFT_HOLDER and seconds == FOR_GOOD_SECONDS
+        self.is_long = self.holder == RAFT_HOLDER and seconds == MAX_LEASE_SECONDS
         if self.holder == RAFT_HOLDER:
-            self.is_taken, self.free_at = True, now
+            self.is_taken = True
+            self.free_at = now
         elif self.holder:
             self.is_taken = False
             self.free_at = now + (seconds if isinstance(seconds, int) and seconds > 0 else UNKNOWN_SECONDS)
@@ -116,7 +126,7 @@ class FormerLease:
         """
         spec = {
             "holderIdentity": RAFT_HOLDER,
-            "leaseDurationSeconds": FOR_GOOD_SECONDS,
+            "leaseDurationSeconds": MAX_LEASE_SECONDS,
             "acquireTime": stamp,
             "renewTime": stamp,
         }

@@ -1,4 +1,4 @@
-"""The Secret of the nodes that elect among themselves: their key, and the record of their epoch. Pure."""
+"""Reads and writes the Secret of the raft nodes, which has their shared key and the record of their epoch. No I/O."""
 
 from __future__ import annotations
 
@@ -18,11 +18,14 @@ if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
 
 #: The fields of the Secret.
-KEY, FOUNDER = "group.key", "founder"
+KEY = "group.key"
+FOUNDER = "founder"
 
-#: The nodes' mark on the Secret. An administrator who empties the Secret leaves it there; a tool that replaces the
-#: Secret with the manifest's wipes it. Its value is `KEPT`, or the digest of a key that filled an unmarked Secret.
-MARK, KEPT = "kubevip.io/filled", "kept"
+#: An annotation that tells two cases apart. If an administrator empties the Secret, the annotation stays, and the nodes
+#: make a new key. If a tool replaces the Secret with the manifest's empty Secret, the annotation is gone, and the nodes
+#: restore the key. Its value is `KEPT`, or the digest of a new key that was written into an unmarked Secret.
+MARK = "kubevip.io/filled"
+KEPT = "kept"
 
 #: The annotation of the Secret that holds the `EpochRecord`, as JSON.
 RECORD = "kubevip.io/epoch"
@@ -38,7 +41,7 @@ class GroupError(ValueError):
 
 @frozen(kw_only=True)
 class Founding:
-    """The content of the Secret: the key that all nodes of the group share, PEM, and the node that founds the group."""
+    """The content of the Secret: the key that all nodes share (PEM), and the node that bootstraps the raft cluster."""
 
     key: str
     founder: str
@@ -70,14 +73,20 @@ def secret_patch(secret: JsonObject, known: Founding | None, new: Founding) -> J
     if inner(secret, "data"):
         wanted = founding_of(secret)
         if known is not None and known != wanted and mark == _digest_of(wanted):
-            wanted = known  # a new node has found the wiped Secret before the group did
+            wanted = known  # a new node filled the replaced Secret before the key was restored
         elif mark:
             return None
         mark = KEPT
     elif mark:
-        wanted, mark = new, KEPT  # the administrator asks for a new group
+        # the administrator has emptied the Secret to get a new key
+        wanted = new
+        mark = KEPT
+    elif known is not None:
+        wanted = known
+        mark = KEPT
     else:
-        wanted, mark = (known, KEPT) if known is not None else (new, _digest_of(new))
+        wanted = new
+        mark = _digest_of(new)
     metadata = {"resourceVersion": version_of(secret), "annotations": {MARK: mark}}
     return {"metadata": metadata, "data": _data_of(wanted)}
 

@@ -124,8 +124,8 @@ def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject)
 def describe_epoch(record: EpochRecord, founding: Founding, own_name: str, *, is_writable: bool) -> JsonObject:
     """Return the fields of the group file that describe the record.
 
-    :param is_writable: False if the manifest gives no right to write a record. Then no node can start an epoch, and
-        the election changes its voters without waiting for the record.
+    :param is_writable: False if the manifest gives no permission to write a record. Then no node can start an epoch,
+        and the election changes its voters without waiting for the record.
     """
     is_first_epoch = record.epoch == 0 and record.index == 0
     return {
@@ -144,7 +144,7 @@ def format_group_file(fields: JsonObject) -> bytes:
 
 
 def read_report(report: JsonObject, founding: Founding, *, is_running: bool) -> MemberReport:
-    """Return the report of the election. One that was written with another key says nothing of this group."""
+    """Parse the election's report. A report with another key is about another raft cluster, and is ignored."""
     if text(report, "key") != sha256(founding.key.encode()).hexdigest():
         return MemberReport(is_running=is_running)
     return MemberReport(
@@ -160,7 +160,7 @@ def read_report(report: JsonObject, founding: Founding, *, is_running: bool) -> 
 
 
 def describe_silence(silent: Sequence[str], record: EpochRecord, secret: str) -> str:
-    """Say why there is no quorum, and name the command that helps.
+    """Explain why there is no quorum, and name the command that fixes it.
 
     :param secret: NAMESPACE/NAME of the Secret.
     """

@@ -1,4 +1,4 @@
-"""The subnets of this node, which say whether its neighbours look for an address here. Pure."""
+"""The subnets of this node, which decide whether its neighbours can find an address on this node. No I/O."""
 
 from __future__ import annotations
 
@@ -18,20 +18,22 @@ class Subnets:
     """The node's own addresses, each with its subnet; none where they are not known."""
 
     own: frozenset[IPv4Interface | IPv6Interface] = frozenset()
-    devices: frozenset[tuple[str, IPv4Interface | IPv6Interface]] = frozenset()
-    """The same addresses, each with the name of its device."""
+    interfaces: frozenset[tuple[str, IPv4Interface | IPv6Interface]] = frozenset()
+    """The same addresses, each with the name of its interface."""
 
     @classmethod
     def of(cls, machine: Machine) -> Subnets:
         """Return the subnets of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
-        found = ((device.name, it) for device in machine.interfaces for it in device.addresses)
-        devices = [(name, it) for name, it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local]
-        return cls(frozenset(it for _, it in devices), frozenset(devices))
+        found = ((interface.name, it) for interface in machine.interfaces for it in interface.addresses)
+        interfaces = [
+            (name, it) for name, it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local
+        ]
+        return cls(frozenset(it for _, it in interfaces), frozenset(interfaces))
 
-    def choose_device(self, address: IPAddress, names: Sequence[str]) -> str:
-        """Return the first of these devices whose subnet has `address`; else the first with a subnet, or the first."""
-        near = {name for name, it in self.devices if address in it.network}
-        present = {name for name, _ in self.devices}
+    def choose_interface(self, address: IPAddress, names: Sequence[str]) -> str:
+        """Return the best of `names`: one in the subnet of `address`, else one with any subnet, else the first."""
+        near = {name for name, it in self.interfaces if address in it.network}
+        present = {name for name, _ in self.interfaces}
         return min(names, key=lambda name: (name not in near, name not in present))
 
     def is_own(self, address: IPAddress) -> bool:

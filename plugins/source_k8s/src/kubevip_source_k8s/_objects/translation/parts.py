@@ -1,7 +1,6 @@
-"""Groups the addresses that depend on one another, because one object has both.
+"""Splits the desired state into independent parts, so that a change rebuilds only one part. No I/O.
 
-Pure. Such a part of the desired state depends on no other part, and is published by itself; nearly always it is one
-Service with its address. A change rebuilds only its part.
+Addresses belong to the same part if one object has both. Nearly always a part is one Service with its address.
 """
 
 from __future__ import annotations
@@ -31,21 +30,22 @@ class Parts:
         self.now: PersistentMap[str, Desired] = PersistentMap()
         self.with_groups = 0
         """The number of parts with a group of their own."""
-        self._neighbours, self._desired = neighbours, desired
-        self._loose: dict[IPAddress, None] = {}
+        self._neighbours = neighbours
+        self._desired = desired
+        self._dirty: dict[IPAddress, None] = {}
         self._together: dict[IPAddress, tuple[IPAddress, ...]] = {}
 
     def touch(self, addresses: Iterable[IPAddress]) -> None:
         """Mark the parts of these addresses to be rebuilt."""
-        self._loose.update(dict.fromkeys(addresses))
+        self._dirty.update(dict.fromkeys(addresses))
 
-    def work(self, most: int) -> bool:
-        """Put up to `most` parts together anew; return whether there is more to do."""
-        for _ in range(most):
-            if not self._loose:
+    def work(self, max_parts: int) -> bool:
+        """Rebuild up to `max_parts` parts. Return whether there is more to do."""
+        for _ in range(max_parts):
+            if not self._dirty:
                 return False
-            self._rebuild(next(iter(self._loose)))
-        return bool(self._loose)
+            self._rebuild(next(iter(self._dirty)))
+        return bool(self._dirty)
 
     def _rebuild(self, address: IPAddress) -> None:
         found = {address}
@@ -57,8 +57,8 @@ class Parts:
         before = {each for one in found for each in self._together.get(one, ())}
         for each in before | found:
             self._together.pop(each, None)
-            self._loose.pop(each, None)
-        self.touch(_in_order(before - found))  # their former neighbours stand alone now
+            self._dirty.pop(each, None)
+        self.touch(_in_order(before - found))  # these addresses no longer belong to this part
         addresses = tuple(_in_order(found))
         desired = self._desired(addresses)
         name = str(addresses[0])

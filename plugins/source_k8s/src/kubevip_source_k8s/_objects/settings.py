@@ -1,11 +1,13 @@
-"""Chooses the group and the election for the addresses of a source."""
+"""Derives the settings that all objects of a source share, including their group and election."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from attrs import field, frozen
+
 from kubevip import Group, Instance, Kind, Place, Places, Section
-from kubevip_source_k8s._objects.translation import SourceSettings
+from kubevip_source_k8s._config import PrefixLengths
 
 if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
@@ -14,10 +16,49 @@ if TYPE_CHECKING:
 PLACES = Places(root=Place(file="source k8s"))
 
 #: The source's own group and election, and the election of groups of one address each.
-OWN, OWN_LOCAL = "services", "services-local"
+OWN = "services"
+OWN_LOCAL = "services-local"
 
 
-def terms_of(config: K8sSourceConfig, node: str) -> SourceSettings:
+#: Raft treats the group `PARENT+NAME` as a part of `PARENT`, and never lets different nodes hold the two groups.
+SUBGROUP = "+"
+
+
+@frozen(kw_only=True)
+class SourceSettings:
+    """The settings that apply to every object of a source.
+
+    :param group: the common group, which holds every address that needs no group of its own.
+    :param follows_local_pods: if False, externalTrafficPolicy Local does not affect the choice of the holder.
+    :param reserved_ports: the TCP ports that no object may use on an address that something else holds.
+    :param local_election: the election for addresses with externalTrafficPolicy Local. Each such address has a group
+        that is named after the address. "" means the only election in the configuration.
+    :param has_interface_groups: addresses whose object names an interface share one group for each interface. An
+        interface that is missing on some nodes then does not move the other addresses.
+    :param spreads: shared groups are split into subgroups by the last byte of the address, which limits their number.
+    :param instances: the elections that the source creates itself.
+    :param groups: the groups that the source creates itself.
+    """
+
+    node: str
+    group: str
+    balances: bool
+    interface: str = "auto"
+    announcers: tuple[str, ...] = ("address", "arp")
+    prefix_lengths: PrefixLengths = field(factory=PrefixLengths)
+    proxy: str = ""
+    follows_local_pods: bool = True
+    reserved_ports: tuple[int, ...] = ()
+    local_election: str = ""
+    has_interface_groups: bool = False
+    spreads: bool = False
+    writes_status: bool = False
+    instances: tuple[Instance, ...] = ()
+    local_instances: tuple[Instance, ...] = ()
+    groups: tuple[Group, ...] = ()
+
+
+def make_settings(config: K8sSourceConfig, node: str) -> SourceSettings:
     """Return the settings that all objects of the source share on this node."""
     own = config.group is None and config.election is None
     group = config.group or OWN
@@ -41,7 +82,7 @@ def terms_of(config: K8sSourceConfig, node: str) -> SourceSettings:
         reserved_ports=config.share.reserved_ports if config.share is not None else (),
         proxy=config.proxy,
         local_election=OWN_LOCAL if own else config.election or "",
-        has_device_groups=config.group is None and not own,  # further Leases would need further rights
+        has_interface_groups=config.group is None and not own,  # further Leases would need further permissions
         spreads=config.spread,
         writes_status=config.write_status,
         instances=instances,

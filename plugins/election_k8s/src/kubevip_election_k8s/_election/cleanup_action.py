@@ -1,4 +1,4 @@
-"""Keeps the last will of a holder up to date: if its process dies, its parent releases the Leases."""
+"""Keeps the cleanup action up to date, with which the keeper releases the Leases if this process dies."""
 
 from __future__ import annotations
 
@@ -14,34 +14,37 @@ from kubevip_election_k8s._election import goodbye
 from kubevip_k8s import LEASES, Credentials
 from kubevip_k8s.leases import LeaseName
 
-#: Changes are collected for so long: a thousand Leases that are acquired at once are one will, or a few.
+#: Changes are batched for this long, so that acquiring a thousand Leases causes only a few updates.
 COLLECT_SECONDS = 0.02
 
-#: Credentials of commands and clouds are renewed, so the will is as well.
+#: The action is registered again at this interval, because tokens from commands and cloud providers expire.
 RENEW_SECONDS = 60.0
 
-#: Each instance of the election in this process leaves a will of its own, under an order of its own.
+#: The order numbers in use. Each instance of the election in this process registers its action under its own number.
 _orders: set[int] = set()
 
-#: Returns how a will reaches the API now (see `goodbye.make`); None if it cannot.
+#: Returns how the cleanup action can reach the API server now (see `goodbye.make`), or None if it cannot.
 Access = Callable[[], Mapping[str, object] | None]
 
 
-class LastWill:
-    """Keeps the will of one instance up to date."""
+class CleanupAction:
+    """The cleanup action of one instance of the election."""
 
-    def __init__(self, leave: Will, identity: str, access: Access, *, may_patch: bool) -> None:
-        """Begin without a will; nothing is left yet."""
-        self._leave, self._identity, self._access, self._may_patch = leave, identity, access, may_patch
+    def __init__(self, set_action: Will, identity: str, access: Access, *, may_patch: bool) -> None:
+        """Start with no Leases. Nothing is registered yet."""
+        self._set_action = set_action
+        self._identity = identity
+        self._access = access
+        self._may_patch = may_patch
         self._held: dict[LeaseName, bytes] = {}
         self._changed = Event()
         self._order = 0
 
     @contextmanager
-    def left(self) -> Generator[None]:
-        """Keep a will that releases the Leases while the body runs.
+    def registered(self) -> Generator[None]:
+        """Reserve an order number for the action while the body runs, and remove the action afterwards.
 
-        A process that reaches the end of the body has released them itself.
+        A process that reaches the end of the body has released its Leases itself.
         """
         self._order = next(order for order in count(goodbye.ORDER) if order not in _orders)
         _orders.add(self._order)
@@ -49,10 +52,10 @@ class LastWill:
             yield
         finally:
             _orders.discard(self._order)
-            self._leave(self._order, goodbye.FUNCTION, None)
+            self._set_action(self._order, goodbye.FUNCTION, None)
 
     def set(self, lease: LeaseName, transitions: int | None) -> None:
-        """Let the will release `lease` if it is ours with this count of transitions; None: take it out of the will."""
+        """Make the action release `lease` if it is still ours and has these `transitions`. None removes the Lease."""
         patch = goodbye.patch(self._identity, transitions) if transitions is not None else None
         if patch == self._held.get(lease):
             return
@@ -63,26 +66,29 @@ class LastWill:
         self._changed.set()
 
     async def run(self) -> None:
-        """Leave the will whenever it has changed, and now and then with the newest credentials, until cancelled."""
+        """Register the action after each change, and regularly with the newest credentials, until cancelled."""
         while True:
             with move_on_after(RENEW_SECONDS if self._held else None):
                 await self._changed.wait()
             self._changed = Event()
-            self.leave()
+            self.register()
             await sleep(COLLECT_SECONDS)
 
-    def leave(self) -> None:
-        """Leave the will as it is now."""
+    def register(self) -> None:
+        """Send the current action to the keeper."""
         access = self._access() if self._held else None
-        will = None
+        payload = None
         if access is not None:
             patches = [(LEASES.path(lease.namespace, lease.name), patch) for lease, patch in self._held.items()]
-            will = goodbye.make(access, patches, may_patch=self._may_patch)
-        self._leave(self._order, goodbye.FUNCTION, will)
+            payload = goodbye.make(access, patches, may_patch=self._may_patch)
+        self._set_action(self._order, goodbye.FUNCTION, payload)
 
 
 def access_of(credentials: Credentials | None) -> Mapping[str, object] | None:
-    """Return how a will reaches the API (see `goodbye.make`); None where it cannot: through a proxy, or not yet."""
+    """Return how the cleanup action reaches the API server (see `goodbye.make`).
+
+    Returns None if the credentials have not been read yet, or if they use a proxy, which the action does not support.
+    """
     if credentials is None or credentials.proxy is not None:
         return None
     place = urlsplit(credentials.server)

@@ -1,7 +1,7 @@
-"""Stands for a group that needs several Leases: an address that Services with a Lease each have in common.
+"""Campaigns for a group that needs several Leases, because Services with a Lease each share its address.
 
-All nodes take the Leases in the same order, and stand for the next one only while they hold the one before. So two
-nodes never wait for each other.
+All nodes take the Leases in the same order, and compete for a Lease only while they hold the previous Lease. So two
+nodes cannot deadlock.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from attrs import evolve
 from kubevip import Candidacy, Following, Latest, Leading
 from kubevip_k8s.leases import LeaseName
 
-Stand = Callable[[LeaseName, Candidacy], Awaitable[None]]
+Campaign = Callable[[LeaseName, Candidacy], Awaitable[None]]
 
 
-async def stand_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, stand: Stand) -> None:
-    """Stand until cancelled; the group leads while this node holds every Lease.
+async def campaign_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, campaign_for: Campaign) -> None:
+    """Compete until cancelled. The group leads while this node holds every Lease.
 
-    :param stand: stands for one Lease until cancelled. Its terms never repeat for a group.
+    :param campaign_for: competes for one Lease until cancelled. Its terms never repeat for a group.
     """
     if len(leases) == 1:
-        await stand(leases[0], candidacy)
+        await campaign_for(leases[0], candidacy)
         return
     reported: list[Leading | Following] = [Following() for _ in leases]
     leading = [Latest(False) for _ in leases]
@@ -37,14 +37,14 @@ async def stand_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, stand
             leading[position].set(isinstance(now, Leading))
         candidacy.report(_combine(reported))
 
-    async def stand_for(position: int) -> None:
-        await stand(leases[position], evolve(candidacy, report=partial(report, position)))
+    async def campaign_at(position: int) -> None:
+        await campaign_for(leases[position], evolve(candidacy, report=partial(report, position)))
 
-    async def stand_behind(position: int) -> None:
+    async def campaign_after_previous(position: int) -> None:
         while True:
             await leading[position - 1].wait_until(bool)
             async with create_task_group() as standing:
-                standing.start_soon(stand_for, position)
+                standing.start_soon(campaign_at, position)
                 await leading[position - 1].wait_until(lambda leads: not leads)
                 if candidacy.withdrawn is not None:  # the cancellation releases the Lease
                     await candidacy.withdrawn()
@@ -52,9 +52,9 @@ async def stand_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, stand
             report(position, Following())
 
     async with create_task_group() as tg:
-        tg.start_soon(stand_for, 0)
+        tg.start_soon(campaign_at, 0)
         for position in range(1, len(leases)):
-            tg.start_soon(stand_behind, position)
+            tg.start_soon(campaign_after_previous, position)
 
 
 def _combine(reported: Sequence[Leading | Following]) -> Leading | Following:

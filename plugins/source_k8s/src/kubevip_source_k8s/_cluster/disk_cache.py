@@ -1,4 +1,4 @@
-"""Saves the cluster's objects on the disk, for a process that starts while the API is away."""
+"""Saves the cluster's objects on disk, so that kubevip can start while the API server is unreachable."""
 
 from __future__ import annotations
 
@@ -24,26 +24,28 @@ log = logging.getLogger("kubevip.k8s")
 KeptT = TypeVar("KeptT")
 
 #: The file's name in the state directory.
-MEMORY_FILE = "cluster.jsonl"
+CACHE_FILE = "cluster.jsonl"
 
-#: Changes are written so often at most: a cluster in which something changes all the time has thousands of endpoints,
-#: and the disk may be an SD card.
+#: The minimum interval between saves. A busy cluster has thousands of endpoints, and the disk may be an SD card.
 SAVE_SECONDS = 30.0
 #: The first save comes sooner: the process may end.
 FIRST_SAVE_SECONDS = 2.0
 
 
-class Memory:
+class DiskCache:
     """The file with the copies of the collections that a source follows."""
 
     def __init__(self, path: Path, api: Api) -> None:
-        self._path, self._api = path, api
+        self._path = path
+        self._api = api
         self._cluster = ""
         self._copies: dict[str, Copy] = {}
-        self._limiter, self._changed, self._is_urgent = CapacityLimiter(1), Event(), Event()
+        self._limiter = CapacityLimiter(1)
+        self._changed = Event()
+        self._is_urgent = Event()
 
     def touch(self, *, is_urgent: bool = False) -> None:
-        """Note a change; `is_urgent`: a rare change that a starting process has to know."""
+        """Schedule a save. Use `is_urgent` for a rare change that a restarted process has to know about."""
         self._changed.set()
         if is_urgent:
             self._is_urgent.set()
@@ -71,7 +73,7 @@ class Memory:
             return None
         return copy.version, copy.objects
 
-    async def keep(self, reflectors: Sequence[Reflector[Any]]) -> None:
+    async def run(self, reflectors: Sequence[Reflector[Any]]) -> None:
         """Save the reflectors' copies after they have changed, until cancelled."""
         pause = FIRST_SAVE_SECONDS
         while True:
@@ -79,12 +81,14 @@ class Memory:
             self._changed = Event()
             with move_on_after(pause):
                 await self._is_urgent.wait()
-            self._is_urgent, pause = Event(), SAVE_SECONDS
+            self._is_urgent = Event()
+            pause = SAVE_SECONDS
             cluster = self._identity() or self._cluster
             before = self._copies if cluster == self._cluster else {}
-            # A collection that is being listed keeps its previous copy: the API may be away before the list is whole.
+            # A collection that is being listed keeps its previous copy, because the list may never complete.
             copies = [copy for it in reflectors if (copy := _copy_of(it) or before.get(it.path)) is not None]
-            self._cluster, self._copies = cluster, {copy.path: copy for copy in copies}
+            self._cluster = cluster
+            self._copies = {copy.path: copy for copy in copies}
             lines = (f"{line}\n" for line in lines_of(cluster, copies))
             try:
                 await to_thread.run_sync(self._save, lines, limiter=self._limiter)
@@ -107,19 +111,19 @@ def _copy_of(reflector: Reflector[Any]) -> Copy | None:
     return None if version is None else Copy(path=reflector.path, version=version, objects=dict(reflector.objects))
 
 
-def remembering_reflector(
+def make_cached_reflector(
     api: Api,
     resource: Resource,
     keep: Callable[[JsonObject], KeptT],
     rng: Random,
-    memory: Memory | None,
+    disk_cache: DiskCache | None,
     namespace: str | None = None,
     **selectors: Any,  # Any: `field_selector` and `label_selector` of the reflector
 ) -> Reflector[KeptT]:
-    """Return a reflector that begins with its copy in `memory` when the API gives no list."""
+    """Return a reflector that starts from its copy in `disk_cache` if the API server provides no list."""
 
     def recall() -> tuple[str, Mapping[Key, KeptT]] | None:
-        return memory.recall(made.path) if memory is not None else None
+        return disk_cache.recall(made.path) if disk_cache is not None else None
 
     made: Reflector[KeptT] = Reflector(
         api, resource, keep=keep, namespace=namespace, rng=rng, recall=recall, **selectors

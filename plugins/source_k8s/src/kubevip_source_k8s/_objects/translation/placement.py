@@ -1,0 +1,210 @@
+"""Decides whether this node is a candidate for an address, and builds the address's virtual IP and group. No I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import evolve, frozen
+
+from kubevip import Group, Place, VirtualIP
+from kubevip_k8s.leases import group_with_leases
+from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
+from kubevip_source_k8s._objects.endpoints import active
+from kubevip_source_k8s._objects.quorum.subnets import Subnets
+from kubevip_source_k8s._objects.settings import SUBGROUP
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator, Sequence
+
+    from kubevip import IPAddress
+    from kubevip_k8s.leases import LeaseName
+    from kubevip_source_k8s._objects.advertising import Announcement
+    from kubevip_source_k8s._objects.quorum.ban import Ban
+    from kubevip_source_k8s._objects.request import AddressRequest
+    from kubevip_source_k8s._objects.settings import SourceSettings
+    from kubevip_source_k8s._objects.translation.index import RequestIndex
+
+#: Problems of the common group are reported here, because they belong to the source and not to a Kubernetes object.
+GROUP = Place(file="source k8s", path=("group",))
+
+
+@frozen(kw_only=True)
+class RemoteGroup:
+    """The group of an address that only other nodes can hold.
+
+    With externalTrafficPolicy Local, `nodes` are the nodes that can hold the address. Otherwise `nodes` is None.
+    """
+
+    election: str
+    group: str
+    nodes: frozenset[str] | None
+
+
+@frozen(kw_only=True)
+class AddressPlacement:
+    """How this node would hold one address.
+
+    :param vip: None if this node is not a candidate for the address.
+    :param group: the address's own group, if it needs one.
+    :param shared_group: the name of the group that the address shares with other addresses, if it does.
+    :param lacks_subnet: the address names no interface, and this node has no interface in the address's subnet.
+    :param only_interfaces: the interfaces that may answer for the address. Empty means all interfaces.
+    :param remote_group: set instead of `vip` if only other nodes can hold the address.
+    """
+
+    vip: VirtualIP | None = None
+    group: Group | None = None
+    shared_group: str = ""
+    lacks_subnet: bool = False
+    only_interfaces: tuple[str, ...] = ()
+    remote_group: RemoteGroup | None = None
+
+
+NOT_PLACED = AddressPlacement()
+
+
+class Placer:
+    """Places addresses on this node. The translator keeps the attributes, which describe the node, up to date.
+
+    :param may_hold: see `Translator`.
+    """
+
+    def __init__(
+        self, settings: SourceSettings, index: RequestIndex, may_hold: Callable[[IPAddress | None], bool]
+    ) -> None:
+        self._settings = settings
+        self._index = index
+        self.may_hold = may_hold
+        self.subnets = Subnets()
+        self.advertising = Advertising()
+        self.ban: Ban | None = None
+        self.is_drained = False
+        self.is_last_choice = False
+
+    def place_address(
+        self, address: IPAddress, requests: Sequence[AddressRequest], knows_endpoints: Callable[[], bool]
+    ) -> AddressPlacement:
+        """Return the placement of an address that `requests` share.
+
+        :param requests: in order of rank; not empty.
+        :param knows_endpoints: see `Translator.knows_endpoints`.
+        """
+        settings = self._settings
+        first = requests[0]
+        local = self._select_local_requests(address, requests)
+        announcement = self.advertising.choose(address, requests)
+        is_alone = bool(local) or announcement.needs_own_group
+        nodes = None
+        if local:
+            nodes = frozenset(node for request in local for node in self._index.find_endpoint_nodes(request) if node)
+        interface = next((it.interface for it in requests if it.interface != "auto"), settings.interface)
+        if not announcement.is_here or self.ban is not None or (nodes is not None and settings.node not in nodes):
+            election = settings.local_election if announcement.is_on_segment or announcement.is_silent else ANYCAST
+            name = str(address) if is_alone else self._name_shared_group(address, interface)
+            return AddressPlacement(remote_group=RemoteGroup(election=election, group=name, nodes=nodes))
+        if not self.may_hold(address if is_alone else None):
+            return NOT_PLACED
+
+        vip = VirtualIP(
+            name=str(address),
+            address=address,
+            group=settings.group,
+            prefix_length=settings.prefix_lengths.length_for(address),
+            interface=interface,
+            announcers=settings.announcers,
+            places=first.places_with(GROUP),
+        )
+        vip = announcement.apply(vip, self.subnets, is_alone=is_alone)
+        if (
+            BGP in vip.announcers
+            and knows_endpoints()
+            and not any(active(self._index.endpoints(it.service)) for it in requests)
+        ):
+            vip = as_last_choice(vip)  # another cluster may announce the same address, and have endpoints
+
+        placement = AddressPlacement(only_interfaces=announcement.interfaces)
+        if announcement.is_anycast and not is_alone:
+            return evolve(placement, vip=evolve(vip, group=ANYCAST, moves_group=False))
+        lacks_subnet = vip.interface == "auto" and self.subnets.lack(address)
+        if is_alone or first.lease is not None:
+            group = self._make_own_group(vip.name, first, local, announcement, lacks_subnet=lacks_subnet)
+            return evolve(placement, vip=evolve(vip, group=group.name, places=first.places), group=group)
+        vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
+        if settings.has_interface_groups and vip.interface != settings.interface:
+            return evolve(placement, vip=vip, shared_group=vip.group)
+        # The failure of an interface that one Service names must not move the addresses of other Services.
+        vip = evolve(vip, moves_group=vip.interface == settings.interface)
+        return evolve(placement, vip=vip, shared_group=vip.group, lacks_subnet=lacks_subnet)
+
+    def make_shared_groups(self, in_use: Collection[tuple[str, bool]]) -> Iterator[Group]:
+        """Yield the groups that several addresses share.
+
+        :param in_use: the pairs of `shared_group` and `lacks_subnet` that occur in the current placements.
+        """
+        yield from (self._with_node_state(it, name=it.name) for it in self.advertising.groups)
+        for group in self._settings.groups:
+            for name in sorted({group.name, *(name for name, _ in in_use if name)}):
+                # This node is the second choice only if it lacks the subnet of every address in the group. Otherwise a
+                # single object could move all other addresses away.
+                lacks_subnets = (name, True) in in_use and (name, False) not in in_use
+                yield self._with_node_state(group, name=name, is_second_choice=lacks_subnets)
+
+    def _with_node_state(self, group: Group, *, name: str, is_second_choice: bool = False) -> Group:
+        return evolve(
+            group,
+            name=name,
+            is_second_choice=is_second_choice,
+            is_drained=self.is_drained,
+            is_last_choice=self.is_last_choice,
+        )
+
+    def _select_local_requests(self, address: IPAddress, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
+        """Return the requests that tie `address` to the nodes of their Pods (externalTrafficPolicy Local)."""
+        local = [request for request in requests if request.only_local and self._settings.follows_local_pods]
+        if self._settings.writes_status and not any(
+            address in request.shown or self._index.find_endpoint_nodes(request) - {""} for request in local
+        ):
+            # Users wait for the Service's status before they start Pods. So the common group holds the address until
+            # the status shows it. This also detects whether another machine answers for the address.
+            return []
+        return local
+
+    def _make_own_group(
+        self,
+        name: str,
+        first: AddressRequest,
+        local: Sequence[AddressRequest],
+        announcement: Announcement,
+        *,
+        lacks_subnet: bool,
+    ) -> Group:
+        """Return the group of an address that is elected separately."""
+        leases = list(self._find_leases(first))
+        ready = self._index.find_ready_services_by_node(local)
+        ready_here = ready.get(self._settings.node, set())
+        # A node with ready endpoints of more Services is better, but may be unable to announce the address. So this
+        # node withdraws in its favour only if all endpoints on this node are terminating.
+        has_better_node = any(ready_here < other for other in ready.values())
+        return Group(
+            name=group_with_leases(name, leases) if leases else name,
+            election=ANYCAST if announcement.is_anycast else self._settings.local_election,
+            is_drained=self.is_drained or (has_better_node and not ready_here),
+            is_second_choice=lacks_subnet or has_better_node or announcement.is_second_choice,
+            is_last_choice=self.is_last_choice,
+            places=first.places,
+        )
+
+    def _name_shared_group(self, address: IPAddress, interface: str) -> str:
+        """Return the name of the group for an address that needs no group of its own."""
+        settings = self._settings
+        suffix = f"-{interface}" if settings.has_interface_groups and interface != settings.interface else ""
+        subgroup = f"{SUBGROUP}{address.packed[-1]}" if settings.spreads else ""
+        return f"{settings.group}{suffix}{subgroup}"
+
+    def _find_leases(self, first: AddressRequest) -> Iterator[LeaseName]:
+        """Yield the Leases that the addresses of `first` need. Objects that may not share the address are skipped."""
+        for address in self._index.find_linked_addresses(first):
+            for key in self._index.by_address[address]:
+                request = self._index.requests[key]
+                if request.lease is not None and not request.why_not_share(address, first, {}):
+                    yield request.lease
