@@ -26,9 +26,11 @@ if TYPE_CHECKING:
     from kubevip.cli import Answer, Options, ResolvedInstance, Survey
 
 #: How long the daemon may take to answer, and a provider to examine the machine. Providers work side by side.
-_TIMEOUT_SECONDS, LONGEST_SECONDS = 5.0, 15.0
+_TIMEOUT_SECONDS = 5.0
+LONGEST_SECONDS = 15.0
 DAY_SECONDS = 86400
-_GOOD, _BAD = "ok", "!!"
+_GOOD = "ok"
+_BAD = "!!"
 
 
 def diagnose(surveyed: Survey) -> tuple[str, int]:
@@ -134,7 +136,8 @@ def _join_outlooks(answers: Sequence[Answer]) -> Outlook:
 
 
 async def _examine(instance: ResolvedInstance, outlook: Outlook) -> Sequence[Finding]:
-    examine, consequence = instance.provider.examine, "nothing is known of what it needs"
+    examine = instance.provider.examine
+    consequence = "nothing is known of what it needs"
     try:
         with anyio.fail_after(LONGEST_SECONDS):
             findings: Sequence[Finding] = () if examine is None else await examine(instance.config, outlook)

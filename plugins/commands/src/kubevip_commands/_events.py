@@ -33,7 +33,8 @@ def print_events(socket: Path, group: str | None) -> None:
 def compare(before: Mapping[str, GroupRow], now: Mapping[str, GroupRow]) -> Iterator[dict[str, object]]:
     """Yield the events between two answers. A group that is missing now has no known holder."""
     for name in {**before, **now}:
-        old, new = before.get(name), now.get(name, GroupRow())
+        old = before.get(name)
+        new = now.get(name, GroupRow())
         was_held = old is not None and old.is_leading
         is_same_tenure = old is not None and was_held and new.is_leading and old.term == new.term
         if was_held and not is_same_tenure:

@@ -37,14 +37,17 @@ def _preview(parsed: argparse.Namespace, client: Client) -> int:
     from kubevip.cli import options_from, survey
     from kubevip_commands._firewall.advice import plan_commands
     from kubevip_commands._preview import render_check, render_plan, render_refusal
+    from kubevip_commands._sandbox import add_sandbox_warnings
 
-    options, is_check, status = options_from(vars(parsed), os.environ), parsed.command == "check", 0
+    options = options_from(vars(parsed), os.environ)
+    is_check = parsed.command == "check"
+    status = 0
     named = [options._replace(config=Path(file), is_config_named=True) for file in parsed.files]
     if parsed.config is not None or not named:
         named.append(options)
     for each in named:
         try:
-            found = survey(each, is_about_file=is_check)
+            found = add_sandbox_warnings(survey(each, is_about_file=is_check))
         except ConfigError as error:
             print(render_refusal(error.problems))
             status = os.EX_CONFIG
@@ -64,8 +67,10 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
 def _doctor(parsed: argparse.Namespace, client: Client) -> int:
     from kubevip.cli import options_from, survey
     from kubevip_commands._doctor import diagnose
+    from kubevip_commands._sandbox import add_sandbox_warnings
 
-    report, status = diagnose(survey(options_from(vars(parsed), os.environ)))
+    found = add_sandbox_warnings(survey(options_from(vars(parsed), os.environ)))
+    report, status = diagnose(found)
     print(report)
     return status
 

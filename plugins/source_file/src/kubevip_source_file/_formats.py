@@ -83,7 +83,8 @@ def read_format(
     except ConfigError as error:
         if error.rest is None:
             raise
-        desired, problems = error.rest, error.problems
+        desired = error.rest
+        problems = error.problems
     raise ConfigError((missing, *problems), desired)
 
 

@@ -87,7 +87,8 @@ def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -
             raise ConfigError(problems) from None
         further = [hint for hint in hints if hint.place not in {problem.place for problem in problems}]
         raise ConfigError(problems, evolve(error.rest, problems=(*problems, *further))) from None
-    digest, text_digest = digest_of_agreement(desired), digest_of_text(data)
+    digest = digest_of_agreement(desired)
+    text_digest = digest_of_text(data)
     return evolve(desired, digest=digest, text_digest=text_digest, text=data), (*warnings, *hints)
 
 

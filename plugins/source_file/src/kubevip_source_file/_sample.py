@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
 from pathlib import Path
 
 #: The unit of the documentation, with the place that it advises.
 UNIT = Path(__file__).with_name("kubevip.service")
+
+#: The directories that `ProtectHome` hides (systemd.exec(5)).
+_HOMES = ("/home", "/root", "/run/user")
+_BELOW_HOME = """\
+# This installation is in a home directory, so the unit sees these parts of it. Whoever can write them can run code as
+# root: prefer an installation in /opt.
+"""
 
 
 def schema() -> str:
@@ -27,13 +35,35 @@ def unit() -> str:
     assert advised is not None  # every unit has that line
     if not program.exists() or (Path(advised[1]).exists() and program.samefile(advised[1])):
         return text  # the link to the version in use outlives an upgrade
-    linked = program.parent.parent.parent / "current/bin/kubevip"
+    installation = program.parent.parent
+    linked = installation.parent / "current/bin/kubevip"
     if linked.exists() and program.samefile(linked):
         program = linked
+        installation = installation.parent  # the next version will be in this directory, too
     _, unit_begins, rest = text.partition("[Unit]")
-    return f"# A systemd unit for the kubevip in {program.parent.parent}.\n\n{unit_begins}{rest}".replace(
-        advised[1], str(program)
-    )
+    rest = rest.replace(advised[1], _quote(program))
+    if hidden := _find_directories_in_homes(installation):
+        mounts = "".join(f"BindReadOnlyPaths={_quote(it)}\n" for it in hidden)
+        rest = rest.replace("ProtectHome=yes\n", f"{_BELOW_HOME}ProtectHome=tmpfs\n{mounts}")
+    return f"# A systemd unit for the kubevip in {program.parent.parent}.\n\n{unit_begins}{rest}"
+
+
+def _find_directories_in_homes(installation: Path) -> list[Path]:
+    """Return the directories of this installation and of its Python that `ProtectHome=yes` would hide."""
+    needed = {installation, Path(sys.base_prefix), *(Path(it) for it in sys.path[1:] if os.path.isdir(it))}
+    interpreter = Path(sys.executable)
+    while interpreter.is_symlink():  # uv reaches its Python through a link for the minor version
+        interpreter = Path(os.path.normpath(interpreter.parent / interpreter.readlink()))
+        needed.add(interpreter.parent.parent)
+    needed |= {it.resolve() for it in needed}
+    hidden = {it for it in needed if any(it.is_relative_to(home) for home in _HOMES)}
+    return sorted(it for it in hidden if hidden.isdisjoint(it.parents))
+
+
+def _quote(path: Path) -> str:
+    """Return a path as one word of a unit file (systemd.syntax(7))."""
+    text = str(path).replace("%", "%%")
+    return json.dumps(text, ensure_ascii=False) if re.search(r"""[\s"'\\]""", text) else text
 
 
 ORIGINAL = """\

@@ -36,7 +36,8 @@ POLL_SECONDS = 1.0
 
 #: A file that has changed at so many looks in a row changes all the time: then a quick second look has to do, and
 #: after so many more it is read as it is.
-SLOW_LOOKS, MOST_LOOKS = 3, 30
+SLOW_LOOKS = 3
+MOST_LOOKS = 30
 QUICK_POLL_SECONDS = 0.1
 
 #: The path that stands for the standard input of `kubevip check` and `plan`; a daemon cannot follow it.
@@ -80,7 +81,8 @@ class FileSource:
         """
         asked = feed.reload.value
         known = await self._read(feed, feed.known)
-        seen, restless = known, 0
+        seen = known
+        restless = 0
         while True:
             with move_on_after(POLL_SECONDS if restless < SLOW_LOOKS else QUICK_POLL_SECONDS):
                 await feed.reload.wait_until(partial(ne, asked))

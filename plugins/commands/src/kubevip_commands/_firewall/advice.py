@@ -82,7 +82,8 @@ def write_commands(closed: Iterable[Closed]) -> list[str]:
 
 
 def _for_firewalld(it: Closed) -> list[str]:
-    port, protocol = it.opening.port, it.opening.protocol
+    port = it.opening.port
+    protocol = it.opening.protocol
     start = ["firewall-cmd", "--permanent", *([f"--zone={it.zone}"] if it.zone else [])]
     if it.source is None and it.destination is None:
         return [*start, f"--add-port={port}/{protocol}" if port else f"--add-protocol={protocol}"]
@@ -107,7 +108,9 @@ def _for_iptables(it: Closed) -> list[str]:
 
 
 def _for_nftables(it: Closed) -> list[str]:
-    family, port, protocol = "ip" if it.version == 4 else "ip6", it.opening.port, it.opening.protocol
+    family = "ip" if it.version == 4 else "ip6"
+    port = it.opening.port
+    protocol = it.opening.protocol
     what = f"{protocol} dport {port}" if port else f"meta l4proto {PROTOCOLS[protocol]}"
     rule = " ".join([*_ends(it, f"{family} saddr {{}}", f"{family} daddr {{}}"), what, "accept"])
     return ["nft", "insert", "rule", FAMILIES[it.chain.family], it.chain.table, it.chain.name, *rule.split()]

@@ -79,7 +79,8 @@ def try_openings(survey: Survey) -> Trial:
 
 class _Trier:
     def __init__(self, ruleset: Ruleset, survey: Survey) -> None:
-        self._ruleset, self._machine = ruleset, survey.machine
+        self._ruleset = ruleset
+        self._machine = survey.machine
         self._named = {vip.address: vip.interface for vip in survey.resolved.vips}
         self._members = {member.address for member in survey.resolved.members}
         self.has_rules = False
@@ -107,7 +108,8 @@ class _Trier:
             own = (it.ip for it in (interface.addresses if interface else ()) if it.version == guide.version)
             destination = to or next((it for it in own if it.is_link_local == guide.is_link_local), None)
             if device and destination is not None:
-                protocol, index = PROTOCOLS[opening.protocol], socket.if_nametoindex(device)
+                protocol = PROTOCOLS[opening.protocol]
+                index = socket.if_nametoindex(device)
                 yield Packet(protocol, opening.port, source, destination, device, index, opening.is_translated)
 
     def _find_device(self, address: IPAddress, interface: str) -> str:

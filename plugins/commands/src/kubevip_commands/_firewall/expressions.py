@@ -19,15 +19,30 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
 
-TCP, UDP = 6, 17
-DROP, ACCEPT, QUEUE, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, 3, -1, -2, -3, -4, -5
+TCP = 6
+UDP = 17
+DROP = 0
+ACCEPT = 1
+QUEUE = 3
+CONTINUE = -1
+BREAK = -2
+JUMP = -3
+GOTO = -4
+RETURN = -5
 
 _CLIENT_PORT = 49152
-_NETWORK, _TRANSPORT = 1, 2  # bases of a payload
-_CT_STATE, _CT_STATUS, _NEW, _STATUS_DNAT, _XT_STATE_DNAT = 0, 2, 0x8, 0x20, 0x80
+# bases of a payload
+_NETWORK = 1
+_TRANSPORT = 2
+_CT_STATE = 0
+_CT_STATUS = 2
+_NEW = 0x8
+_STATUS_DNAT = 0x20
+_XT_STATE_DNAT = 0x80
 _REGISTER_BYTES = 80
 _COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
-_AT_MOST, _AT_LEAST = 3, 5
+_AT_MOST = 3
+_AT_LEAST = 5
 _WITHOUT_EFFECT = ("counter", "log")
 #: The targets of iptables that end a packet's way. A program behind a queue, or a proxy, may accept it.
 _TARGETS = {"REJECT": DROP, "NFQUEUE": ACCEPT, "SYNPROXY": ACCEPT, "TPROXY": ACCEPT}
@@ -95,7 +110,8 @@ class Rule:
     """
 
     def __init__(self, packet: Packet, look_up: Callable[[str, Bytes], tuple[Match, bytes]]) -> None:
-        self._packet, self._look_up = packet, look_up
+        self._packet = packet
+        self._look_up = look_up
         self._registers: Bytes = [None] * _REGISTER_BYTES
         self._verdict = Verdict(CONTINUE)
 
@@ -236,7 +252,10 @@ def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) ->
             is_met = all(_negate(test, negated >> bit & 1) for bit, test in enumerate(tests))
             return None if is_met and option else is_met
         case "multiport" if revision == 1:  # struct xt_multiport_v1: a marked port begins a range
-            side, count, ports, marks = info[0], info[1], struct.unpack_from("=15H", info, 2), info[32:47]
+            side = info[0]
+            count = info[1]
+            ports = struct.unpack_from("=15H", info, 2)
+            marks = info[32:47]
             ranges = [(ports[at], ports[at + bool(marks[at])]) for at in range(count)]
             own = ((_CLIENT_PORT,), (packet.port,), (_CLIENT_PORT, packet.port))[side]
             return _negate(any(least <= port <= most for port in own for least, most in ranges), info[47])

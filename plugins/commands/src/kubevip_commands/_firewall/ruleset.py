@@ -31,8 +31,10 @@ if TYPE_CHECKING:
     from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}  # NFPROTO_*
-_GETRULE, _GETSET = 7, 10
-_PREROUTING, _INPUT = 0, 1
+_GETRULE = 7
+_GETSET = 10
+_PREROUTING = 0
+_INPUT = 1
 _DORMANT = 1  # a flag of tables
 
 
@@ -68,7 +70,8 @@ class Ruleset:
 
     def __init__(self, netlink: NetlinkSocket) -> None:
         self._netlink = netlink
-        self._rules, self._key_length = cache(self._read_rules), cache(self._read_key_length)
+        self._rules = cache(self._read_rules)
+        self._key_length = cache(self._read_key_length)
         self.chains: set[Chain] = set()
         self._entries: dict[Chain, tuple[int, int]] = {}  # the chains at which packets begin, each with hook and policy
         for family in FAMILIES:
@@ -89,7 +92,9 @@ class Ruleset:
 
     def _follow(self, packet: Packet, chain: Chain, known: dict[str, Way]) -> Way:
         """Go both ways at each rule that matches only perhaps. The kernel has refused all loops of chains."""
-        accepted_by, passed, may_return = set[tuple[str, int]](), {chain.name: None}, False
+        accepted_by = set[tuple[str, int]]()
+        passed = {chain.name: None}
+        may_return = False
         for position, expressions in enumerate(self._rules(chain)):
             (code, target), is_certain = Rule(packet, partial(self._look_up, chain)).run(expressions)
             comes_back = code == CONTINUE

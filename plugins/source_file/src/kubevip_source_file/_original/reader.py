@@ -125,10 +125,12 @@ class _Reader:
 
     def _prefix_length(self, address: IPAddress) -> int | None:
         """Return the length behind the address, else that of the variable for it."""
-        prefix, place = self.prefix, self.places.at("vip")
+        prefix = self.prefix
+        place = self.places.at("vip")
         name = next((name for name in PREFIX_VARIABLES if self.environment.get(name)), None)
         if not prefix and name is not None:
-            prefix, place = prefix_in(self.environment[name], address), Place(file="environment", path=(name,))
+            prefix = prefix_in(self.environment[name], address)
+            place = Place(file="environment", path=(name,))
         try:
             return prefix_length(address, prefix)
         except ValueError as error:
@@ -275,7 +277,8 @@ class _Reader:
 
     def _incomplete_balancer(self, data: Mapping[str, object], index: int) -> LoadBalancer:
         """Return the type of an entry with mistakes, so that it is checked, too."""
-        name, kind = f"loadBalancers[{index}]", data.get("type")
+        name = f"loadBalancers[{index}]"
+        kind = data.get("type")
         self.incomplete.add(("load balancer", name))
         protocol = kind.lower() if isinstance(kind, str) else ""
         places = self._places_of_load_balancer(index)
@@ -327,9 +330,11 @@ class _Reader:
         given = self._structured(written, OriginalBackend, *path)
         if given is None:
             return None
-        url, key = given.url or given.raw_url, "url" if given.url else "rawURL"
+        url = given.url or given.raw_url
+        key = "url" if given.url else "rawURL"
         if url is None and given.address is not None and "://" in given.address:
-            url, key = given.address, "address"
+            url = given.address
+            key = "address"
         try:
             if url is None:
                 return self._plain_backend(given, *path)

@@ -74,7 +74,8 @@ def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema
 
 
 def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a type form
-    origin, inner = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    inner = get_args(kind)
     if origin is Annotated:
         return _describe_type(inner[0], within)
     if origin in (Union, UnionType):

@@ -86,10 +86,12 @@ class _Places(Mapping[Path, Place]):
     """The place of each value by its path, made when it is asked for: a large file has a hundred thousand."""
 
     def __init__(self, file: str, lines: Lines) -> None:
-        self._file, self._lines = file, lines
+        self._file = file
+        self._lines = lines
 
     def __getitem__(self, path: Path) -> Place:
-        line, inner = 0, self._lines
+        line = 0
+        inner = self._lines
         for step in path:
             line, inner = inner[step]
         return Place(file=self._file, line=line, path=path)
@@ -214,7 +216,9 @@ class _Builder:
         return node
 
     def _mapping(self, path: Path) -> _Node:
-        line, count, depth = self.line, 1, 1
+        line = self.line
+        count = 1
+        depth = 1
         value: dict[str, object] = {}
         inner: Lines = {}
         merged: list[_Node] = []
@@ -243,7 +247,9 @@ class _Builder:
         return _Node(value, line, inner, count, depth)
 
     def _sequence(self, path: Path) -> _Node:
-        line, count, depth = self.line, 1, 1
+        line = self.line
+        count = 1
+        depth = 1
         value: list[object] = []
         inner: Lines = {}
         while not isinstance(event := self._next(), yaml.SequenceEndEvent):
@@ -277,7 +283,8 @@ def _check_tag(tag: str | None, own: str) -> None:
 
 
 def _scalar(event: yaml.ScalarEvent) -> object:
-    text, tag = event.value, event.tag
+    text = event.value
+    tag = event.tag
     if tag == _TAG + "str" or tag == "!" or (tag is None and not event.implicit[0]):
         return text
     if tag is not None and tag.removeprefix(_TAG) not in ("null", "bool", "int", "float"):

@@ -101,7 +101,8 @@ def backend_url(text: str, port_beside: int | None = None) -> Backend:
         raise ValueError(f"{expected}, without a user and password")
     try:
         url = urlsplit(text)
-        host, port = url.hostname, url.port
+        host = url.hostname
+        port = url.port
     except ValueError as error:
         raise ValueError(f'{expected}, got "{text[:80]}" ({error})') from None
     if url.scheme not in DEFAULT_PORTS or not host or not text.isascii() or any(character <= " " for character in text):
