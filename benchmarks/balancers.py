@@ -20,7 +20,8 @@ from kubevip.errors import KubevipError
 
 PEER = "haproxy"
 #: HAProxy at its best for bulk, and no balancer at all.
-SPLICING, DIRECT = "ha splice", "direct"
+SPLICING = "ha splice"
+DIRECT = "direct"
 
 
 @frozen(kw_only=True)
@@ -59,7 +60,8 @@ def wrk(
                 break
     if "Non-2xx" in said or "Socket errors" in said or " 0 requests in" in said:
         sys.exit(f"{subject.name}: {said}")
-    rate, p99 = re.search(r"Requests/sec:\s+([\d.]+)", said), re.search(r"99%\s+([\d.]+)(us|ms|s)", said)
+    rate = re.search(r"Requests/sec:\s+([\d.]+)", said)
+    p99 = re.search(r"99%\s+([\d.]+)(us|ms|s)", said)
     assert rate is not None
     assert p99 is not None
     requests = float(said.partition(" requests in")[0].split()[-1])

@@ -34,12 +34,14 @@ from kubevip_lab._watch.pinger import Pinger
 FIRST_ADDRESS = IPv4Address("10.78.0.1")
 NAMESPACE = "default"
 
-START_SECONDS, IDLE_SECONDS = 120.0, 5.0
+START_SECONDS = 120.0
+IDLE_SECONDS = 5.0
 
 
 def path_of(value: Any) -> str:
     """Return where the API has an object of a manifest."""
-    version, metadata = value["apiVersion"], value["metadata"]
+    version = value["apiVersion"]
+    metadata = value["metadata"]
     within = f"/namespaces/{metadata['namespace']}" if "namespace" in metadata else ""
     return f"/{'api' if version == 'v1' else 'apis'}/{version}{within}/{value['kind'].lower()}s/{metadata['name']}"
 
@@ -94,7 +96,8 @@ class Administrator:
     def add_services(self, numbers: Sequence[int], nodes: Sequence[str], policy: str = "Local") -> None:
         """Make Services that every node may hold, because it has an endpoint of each."""
         for number in numbers:
-            name, ports = f"web{number}", [{"name": "http", "port": 80}]
+            name = f"web{number}"
+            ports = [{"name": "http", "port": 80}]
             spec = {"type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": ports}
             address = str(FIRST_ADDRESS + number)
             self.create(SERVICES, NAMESPACE, metadata={"name": name}, spec={**spec, "loadBalancerIP": address})
@@ -129,9 +132,12 @@ class Cluster:
     """The API server and the nodes; `objects` were applied last."""
 
     def __init__(self, lab: Lab, pods: Kubevip, server: ApiServer, directory: Path) -> None:
-        self.lab, self.pods, self.api = lab, pods, Administrator(lab.client, server)
+        self.lab = lab
+        self.pods = pods
+        self.api = Administrator(lab.client, server)
         self.objects: Sequence[Any] = ()
-        self._server, self._directory = server, directory
+        self._server = server
+        self._directory = directory
         self._kubeconfig = server.kubeconfig.with_name("pods.conf")
         self._mounted: dict[str, str] = {}  # by node, the ConfigMap of its Pod
         self._by_sub_path: set[str] = set()

@@ -30,8 +30,11 @@ from kubevip_lab._rounds.round import run_round, wait_until_ready
 from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 from kubevip_lab._watch.watch import Prober, open_watch
 
-WITH, WITHOUT = "with the list", "without"
-REST_SECONDS, TOLD_SECONDS, TIMEOUT_SECONDS = 8.0, 6.0, 60.0
+WITH = "with the list"
+WITHOUT = "without"
+REST_SECONDS = 8.0
+TOLD_SECONDS = 6.0
+TIMEOUT_SECONDS = 60.0
 
 
 def measure(name: str, options: argparse.Namespace, folder: Path) -> dict[tuple[str, str], list[float]]:
@@ -48,7 +51,8 @@ def measure(name: str, options: argparse.Namespace, folder: Path) -> dict[tuple[
     found: dict[tuple[str, str], list[float]] = {}
     with open_lab(plan(), prepare) as lab, open_watch(lab, 0.002) as watch:
         for _ in range(options.rounds):
-            holder, held = wait_until_ready(lab, watch, TIMEOUT_SECONDS), Prober(interval=watch.interval)
+            holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
+            held = Prober(interval=watch.interval)
             with watch.running("hold", (watch.address, watch.port, options.connections), {"held": held}):
                 watch.pump(TIMEOUT_SECONDS, lambda held=held: len(held.records[OPENED]) == options.connections)  # type: ignore[misc]
                 pid = lab.subject.control_process(holder) or 0

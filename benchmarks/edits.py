@@ -28,7 +28,8 @@ from balancers import beside_peer, wait_until
 
 from kubevip.control import Client
 
-BACKEND_PORT, PORT = 8000, 8001
+BACKEND_PORT = 8000
+PORT = 8001
 
 NGINX = """
 daemon off; pid {folder}/nginx.pid; error_log /dev/null; events {{ worker_connections 8192; }}
@@ -73,7 +74,8 @@ def process(*command: str | Path, port: int) -> Generator[None]:
 
 @contextlib.contextmanager
 def kubevip(folder: Path, mode: str) -> Generator[Edit]:
-    file, state = folder / "kubevip.yaml", folder / "state"
+    file = folder / "kubevip.yaml"
+    state = folder / "state"
 
     def write(limit: int) -> None:
         backends = [{"address": "127.0.0.1", "port": BACKEND_PORT}]
@@ -95,7 +97,8 @@ def kubevip(folder: Path, mode: str) -> Generator[Edit]:
 
 @contextlib.contextmanager
 def haproxy(folder: Path, mode: str) -> Generator[Edit]:
-    file, master = folder / "haproxy.cfg", folder / "master.sock"
+    file = folder / "haproxy.cfg"
+    master = folder / "master.sock"
 
     def write(limit: int) -> None:
         file.write_text(HAPROXY.format(mode=mode, limit=limit, port=PORT, backend=BACKEND_PORT))

@@ -52,9 +52,13 @@ from kubevip_lab._watch.watch import Watch, open_watch
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 
-RULES, SERVICE_COUNT = 100_000, 3000
-REST_SECONDS, LOAD_SECONDS, READY_SECONDS = 10.0, 15.0, 60.0
-FAULT_ROUNDS, SYNC_ROUNDS = 3, 5
+RULES = 100_000
+SERVICE_COUNT = 3000
+REST_SECONDS = 10.0
+LOAD_SECONDS = 15.0
+READY_SECONDS = 60.0
+FAULT_ROUNDS = 3
+SYNC_ROUNDS = 5
 
 
 def make_fence(groups: int, addresses: int) -> Fence:
@@ -187,7 +191,8 @@ def create(host: Host, kubeconfig: Path, objects: Iterable[tuple[Resource, Mappi
 
 def services(numbers: range) -> Iterator[tuple[Resource, Mapping[str, object]]]:
     for number in numbers:
-        name, ports = f"web{number}", [{"port": 80}]
+        name = f"web{number}"
+        ports = [{"port": 80}]
         pods = [{"addresses": [str(IPv4Address(0x0AF40001 + 2 * number + it))]} for it in (0, 1)]
         named = {"name": name, "labels": {"kubernetes.io/service-name": name}}
         yield SERVICES, {"metadata": named, "spec": {"ports": ports}}
@@ -199,7 +204,8 @@ def first_sync(host: Host, kubeconfig: Path, log: Path, pause: Callable[[float],
     arguments = [str(find_program("kube-proxy")), f"--kubeconfig={kubeconfig}", "--proxy-mode=iptables", "--v=2"]
     arguments += ["--hostname-override=node", "--conntrack-max-per-core=0", "--conntrack-min=0"]
     log.write_text("")
-    daemon, end = Daemon(host=host, arguments=arguments, log=log), time.monotonic() + READY_SECONDS
+    daemon = Daemon(host=host, arguments=arguments, log=log)
+    end = time.monotonic() + READY_SECONDS
     daemon.start()
     try:
         while time.monotonic() < end:
@@ -235,12 +241,18 @@ def kube_proxy(folder: Path) -> list[Row]:
 def run(part: str, rounds: int) -> list[dict[str, Any]]:  # Any: the fields of `Row`
     # In memory: raft's votes would wait for a disk whose interrupts the loads hold up.
     with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
-        rows = costs(rounds) if part == "costs" else (loads if part == "loads" else kube_proxy)(Path(folder))
+        if part == "costs":
+            rows = costs(rounds)
+        elif part == "loads":
+            rows = loads(Path(folder))
+        else:
+            rows = kube_proxy(Path(folder))
     return [asdict(each) for each in rows]
 
 
 if __name__ == "__main__":
-    parser, names = argument_parser(__doc__, rounds=1000), ("costs", "loads", "kube-proxy")
+    parser = argument_parser(__doc__, rounds=1000)
+    names = ("costs", "loads", "kube-proxy")
     parser.add_argument("--part", action="append", choices=names, help="default: all")
     options = parser.parse_args()
     found = [each for part in options.part or names for each in sandbox.call(partial(run, part, options.rounds))]

@@ -36,10 +36,15 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft.plugin import RAFT
 from kubevip_lab._programs.priority import become_punctual
 
-MEMBERS, GROUPS, PORT = 50, 150, 10000
+MEMBERS = 50
+GROUPS = 150
+PORT = 10000
 
 #: The voters come first, and then the others; as soon as all hold their share, it is measured.
-VOTERS, LATE_SECONDS, LONGEST_START_SECONDS, ROUND_SECONDS = (1, 2, 3), 15.0, 140.0, 2.0
+VOTERS = (1, 2, 3)
+LATE_SECONDS = 15.0
+LONGEST_START_SECONDS = 140.0
+ROUND_SECONDS = 2.0
 MOST_AT_ONCE = 12
 
 
@@ -111,7 +116,8 @@ async def measure(folder: Path, numbers: Sequence[int], rounds: int) -> None:
             tg.start_soon(take_part, folder, number, opening)
         await wait_for_group()
         for _ in range(rounds):
-            began, used = time.monotonic(), time.process_time()
+            began = time.monotonic()
+            used = time.process_time()
             await anyio.sleep(ROUND_SECONDS)
             percent = 100 * (time.process_time() - used) / (time.monotonic() - began)
             leads = any(election.status()["leader"] == f"n{number:02}" for number, election in elections.items())

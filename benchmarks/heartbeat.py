@@ -102,7 +102,8 @@ async def measure(groups: int, rounds: int, folder: Path) -> Row:
                 await anyio.sleep(0.1)
             await anyio.sleep(1)
             for _ in range(rounds):
-                renewals, began = held.renewals, time.process_time()
+                renewals = held.renewals
+                began = time.process_time()
                 await anyio.sleep(HEARTBEATS_PER_ROUND * HEARTBEAT_SECONDS)
                 holders = len(set(held.leases.values()))
                 costs.append((time.process_time() - began) * 1e6 * holders / (held.renewals - renewals))

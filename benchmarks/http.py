@@ -44,13 +44,18 @@ from balancers import (
 from report import Row, argument_parser, enter_network_namespace, publish
 
 BACKEND_PORT = 8000
-TLS, TCP = 100, 200  # from the plain port of a proxy to its others
+# from the plain port of a proxy to its others
+TLS = 100
+TCP = 200
 BODIES = {"128 bytes": 128, "64 kB": 64 << 10, "1 MB": 1 << 20, "16 MB": 16 << 20}
-ROUTED, ROUTES = 300, 100  # the port with routes, from the plain one, and their number
+# the port with routes, from the plain one, and their number
+ROUTED = 300
+ROUTES = 100
 CASES = ("small", "routes", "bodies", "tls", "idle")
 
 #: For the least time of a processor: so many spells, each of so many requests on every connection.
-SPELLS, ROUNDS_PER_SPELL = 20, 4
+SPELLS = 20
+ROUNDS_PER_SPELL = 4
 
 #: Headers of the usual size: a browser sends about as many with each request.
 HEADERS = {
@@ -167,7 +172,8 @@ def routed_paths() -> list[str]:
 
 def make_certificate(file: Path) -> None:
     """Write a certificate and its key, as all three read them."""
-    key, certificate = file.with_suffix(".key"), file.with_suffix(".crt")
+    key = file.with_suffix(".key")
+    certificate = file.with_suffix(".crt")
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
     names = ["-subj", "/CN=bench", "-keyout", str(key), "-out", str(certificate)]
     subprocess.run([*command, *names], check=True, capture_output=True)
@@ -230,7 +236,8 @@ def processor(
     sent = HEADERS if is_kept else {**HEADERS, "Connection": "close"}
     fields = "".join(f"{name}: {value}\r\n" for name, value in sent.items())
     request = f"GET /{path} HTTP/1.1\r\nHost: x\r\n{fields}\r\n".encode()
-    buffer, costs = bytearray(1 << 20), list[float]()
+    buffer = bytearray(1 << 20)
+    costs = list[float]()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(_client(subject.port + offset)) for _ in range(connections)]
         for _ in range(SPELLS):
@@ -256,7 +263,8 @@ def _client(port: int) -> socket.socket:
     if port < BACKEND_PORT + TLS or port >= BACKEND_PORT + TCP:
         return client
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context.wrap_socket(client)
 
 
@@ -317,7 +325,9 @@ def main(options: argparse.Namespace) -> None:
     enter_network_namespace()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     Path("/proc/sys/net/ipv4/tcp_congestion_control").write_text(options.congestion)
-    seconds, rounds, asked = options.seconds, options.rounds, options.only or CASES
+    seconds = options.seconds
+    rounds = options.rounds
+    asked = options.only or CASES
     rows: list[Row] = []
     with tempfile.TemporaryDirectory() as name, subjects(Path(name), options.python) as running:
         plain = tuple(it for it in running if it.name != SPLICING)

@@ -21,7 +21,8 @@ from kubevip_lab.plugin import TIMINGS
 SECONDS = 15
 
 #: The resident memory of kube-vip 1.2.3 at rest, measured elsewhere.
-PEER, PEER_MEGABYTES = "kube-vip 1.2.3", 45.7
+PEER = "kube-vip 1.2.3"
+PEER_MEGABYTES = 45.7
 
 FIGURES = (("resident_mb", "resident", "MB"), ("private_mb", "private", "MB"), ("cpu_percent", "CPU", "%"))
 

@@ -85,7 +85,8 @@ def address_cases() -> Iterator[Case]:
         ether = l2.Ether(src=MAC.hex(":"), dst="ff:ff:ff:ff:ff:ff")
         return bytes(ether / l2.ARP(hwsrc=MAC.hex(":"), psrc=address, pdst=address))
 
-    texts, messages = list(map(str, ADDRESSES)), prepared()
+    texts = list(map(str, ADDRESSES))
+    messages = prepared()
     yield "encode addresses", "pyroute2", lambda: numbered(prepared(), 1), lambda: list(map(by_pyroute2, texts))
     yield (
         "decode events",
@@ -131,7 +132,8 @@ def sockets_case(stack: ExitStack) -> Case:
     server = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=COUNT))
     for _ in range(COUNT // 2):
         stack.enter_context(socket.create_connection(server.getsockname()))
-    own, theirs = stack.enter_context(NetlinkSocket(sock_diag.NETLINK_SOCK_DIAG)), stack.enter_context(DiagSocket())
+    own = stack.enter_context(NetlinkSocket(sock_diag.NETLINK_SOCK_DIAG))
+    theirs = stack.enter_context(DiagSocket())
     return (
         "search sockets",
         "pyroute2",
@@ -141,7 +143,8 @@ def sockets_case(stack: ExitStack) -> Case:
 
 
 def map_case() -> Case:
-    plain, persistent = dict.fromkeys(range(COUNT), 0), PersistentMap[int, int]()
+    plain = dict.fromkeys(range(COUNT), 0)
+    persistent = PersistentMap[int, int]()
     for key in plain:
         persistent = persistent.with_item(key, 0)
     return (

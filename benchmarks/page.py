@@ -71,7 +71,9 @@ async def measure(count: int, rounds: int) -> list[Row]:
         assert (await site.answer(REQUEST)).status == OK
         tasks.start_soon(tick)
         for _ in range(rounds):
-            is_asked, began, cpu = True, time.perf_counter(), time.process_time()
+            is_asked = True
+            began = time.perf_counter()
+            cpu = time.process_time()
             await site.answer(REQUEST)
             took.append((time.perf_counter() - began) * 1e3)
             used.append((time.process_time() - cpu) * 1e3)
@@ -92,5 +94,7 @@ if __name__ == "__main__":
     parser.add_argument("--count", type=int, default=1000)
     options = parser.parse_args()
     sys.setswitchinterval(SWITCH_SECONDS)
-    _site.FRESH_SECONDS, _site.SHARE = 0.0, 1.0  # else the status is worked out once a second at most
+    # else the status is worked out once a second at most
+    _site.FRESH_SECONDS = 0.0
+    _site.SHARE = 1.0
     publish(anyio.run(measure, options.count, options.rounds), options.json)

@@ -41,10 +41,12 @@ class Member:
     """One process, with its state file and its ends of the connections."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self.process = cluster, Process(name=name, incarnation=1 + int(cluster.now))
+        self.cluster = cluster
+        self.process = Process(name=name, incarnation=1 + int(cluster.now))
         (cluster.folder / name).mkdir(exist_ok=True)
         self.storage = Storage(cluster.folder / name, cluster="c", member=name)
-        saved, own = self.storage.open(), Endpoint(address=ip_address("127.0.0.1"), port=Port(1))
+        saved = self.storage.open()
+        own = Endpoint(address=ip_address("127.0.0.1"), port=Port(1))
         self.node = Node(
             process=self.process, members=NAMES, timing=DEFAULT, saved=saved, rng=Random(name), now=cluster.now
         )
@@ -90,7 +92,8 @@ class Member:
                 self.cluster.steps.append(partial(peer.read, self.process, data))
 
     def encode(self, peer: Member, message: Message) -> bytes:
-        before, self.written[peer, type(message)] = self.written.get((peer, type(message))), message
+        before = self.written.get((peer, type(message)))
+        self.written[peer, type(message)] = message
         return self.identity.encode(message, VERSIONS[-1], before)
 
 
@@ -98,7 +101,9 @@ class Cluster:
     """The members that run, and the processor time of their steps in milliseconds."""
 
     def __init__(self, groups: int, folder: Path) -> None:
-        self.groups, self.folder, self.now = groups, folder, 0.0
+        self.groups = groups
+        self.folder = folder
+        self.now = 0.0
         self.members: dict[str, Member] = {}
         self.steps = deque[Callable[[], None]]()
         self.costs: list[float] = []
@@ -126,7 +131,8 @@ class Cluster:
 
     def replace(self, name: str, *, is_killed: bool) -> float:
         """End a member and start it again; return what it cost until the others held all groups."""
-        others, first = [member for other, member in self.members.items() if other != name], len(self.costs)
+        others = [member for other, member in self.members.items() if other != name]
+        first = len(self.costs)
         if is_killed:
             dead = self.members.pop(name).process
             self.steps.extend(partial(other.receive, dead, [Goodbye()]) for other in others)

@@ -49,7 +49,9 @@ def give(allocator: Allocator, number: int, version: int) -> None:
 
 
 def allocator_alone(network: str, counts: list[int], rounds: int) -> list[Row]:
-    allocator, version, there = Allocator(), ip_network(network).version, 0
+    allocator = Allocator()
+    version = ip_network(network).version
+    there = 0
     allocator.set_pools(read_pools({"data": {"cidr-global": network}}))
     rows: list[Row] = []
     for count in counts:
@@ -117,7 +119,8 @@ async def whole(count: int, rounds: int) -> list[Row]:
         await anyio.sleep(SETTLED_SECONDS)
         start = time.process_time() - cpu
         for _ in range(rounds + 1):
-            cpu, began = time.process_time(), time.perf_counter()
+            cpu = time.process_time()
+            began = time.perf_counter()
             put_service(cluster, count - 1)
             while not has_address(cluster, count - 1):
                 await anyio.sleep(0.001)

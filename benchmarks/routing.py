@@ -49,9 +49,14 @@ from kubevip_lab._watch.usage import usage
 ROUTED = IPv4Network("198.18.0.0/16")
 VIP = ROUTED[1]
 ECHO_REQUEST = bytes.fromhex("0800f7ff00000000")
-WATCH_SECONDS, REST_SECONDS, CALM_SECONDS = 1.5, 10.0, 4.0  # the last: a node counts as fit again after 3 s
+# the last: a node counts as fit again after 3 s
+WATCH_SECONDS = 1.5
+REST_SECONDS = 10.0
+CALM_SECONDS = 4.0
 CONNECTIONS = 3000
-RTMGRP_IPV4_ROUTE, RTM_NEWROUTE, SO_RCVBUFFORCE = 0x40, 24, 33
+RTMGRP_IPV4_ROUTE = 0x40
+RTM_NEWROUTE = 24
+SO_RCVBUFFORCE = 33
 
 
 def wait_for(find_missing: Callable[[], str]) -> None:
@@ -162,7 +167,8 @@ def measure_silence(lab: Lab, inject: Callable[[], object]) -> float:
             os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(2))
         with lab.client.entered():
             pings = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
-        answers, end = list[float](), time.monotonic() + WATCH_SECONDS
+        answers = list[float]()
+        end = time.monotonic() + WATCH_SECONDS
         while (now := time.monotonic()) < end:
             pings.sendto(ECHO_REQUEST, (str(VIP), 0))
             while select.select([pings], [], [], max(now + 0.001 - time.monotonic(), 0))[0]:
@@ -183,7 +189,8 @@ def measure_faults(lab: Lab, holders: int, rounds: int, faults: dict[str, str]) 
     for case, name in faults.items():
         silences: list[float] = []
         for _ in range(rounds):
-            node, fault = wait_until_calm(lab, holders), FAULTS[name]
+            node = wait_until_calm(lab, holders)
+            fault = FAULTS[name]
             if name == "freeze":  # the control process alone, so that its speaker lives
                 inject: Callable[[], object] = partial(send, [find_control(lab, node)], signal.SIGSTOP)
             else:
@@ -233,16 +240,19 @@ def measure_anycast(rounds: int) -> list[Row]:
         wait_for(lambda: "" if sum(count_accepted()) >= accepted else "the nodes have not counted all connections")
         shares = [100 * it / CONNECTIONS for it in count_accepted()]
         rows += [row(f"anycast: {word} share", [pick(shares)], "%") for word, pick in (("least", min), ("most", max))]
-        tried, failed = 0, list[float]()
+        tried = 0
+        failed = list[float]()
         for _ in range(rounds):
-            node, results = wait_until_calm(lab, 3), list[bool]()
+            node = wait_until_calm(lab, 3)
+            results = list[bool]()
             ask_node(lab, node, "drain")
             end = time.monotonic() + 2 * WATCH_SECONDS
             while time.monotonic() < end:
                 results.append(connect(lab))
                 time.sleep(0.001)  # noqa: TID251
             ask_node(lab, node, "drain", undo=True)
-            tried, failed = tried + len(results), [*failed, results.count(False)]
+            tried = tried + len(results)
+            failed = [*failed, results.count(False)]
         rows.append(row(f"anycast: a node drained, failed of {tried // rounds} connections", failed, ""))
         return [*rows, *measure_faults(lab, 3, rounds, ANYCAST_FAULTS)]
 
@@ -264,7 +274,8 @@ def measure_many(rounds: int, count: int = 1000) -> list[Row]:
                 news.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 24)
                 news.bind((0, RTMGRP_IPV4_ROUTE))
                 news.settimeout(30)
-                routed, victim = set[IPv4Address](), find_control(lab, node)
+                routed = set[IPv4Address]()
+                victim = find_control(lab, node)
                 began = time.monotonic()
                 send([victim], signal.SIGKILL)
                 while len(routed) < count:

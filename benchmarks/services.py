@@ -101,7 +101,8 @@ def holdings(cluster: Cluster) -> set[tuple[str, str, float]]:
 
 def wait_until_spread(cluster: Cluster, pinger: Pinger) -> None:
     """Wait until each node has its share: those moves are not the API's doing."""
-    share, nodes = len(pinger.holders) / len(cluster.lab.nodes), len(cluster.lab.nodes)
+    share = len(pinger.holders) / len(cluster.lab.nodes)
+    nodes = len(cluster.lab.nodes)
 
     def is_spread() -> bool:
         return sum(count >= share / 2 for mac, count in Counter(pinger.holders).items() if mac) == nodes
@@ -120,7 +121,9 @@ def find_silent(pinger: Pinger) -> set[str]:
 
 
 def measure_away(cluster: Cluster, pinger: Pinger, how: str, options: argparse.Namespace) -> list[Row]:
-    title, silent, moves = f"API {how} for {options.seconds:.0f} s", set[str](), list[Move]()
+    title = f"API {how} for {options.seconds:.0f} s"
+    silent = set[str]()
+    moves = list[Move]()
     wait_until_spread(cluster, pinger)
     before = holdings(cluster)
     with AWAY[how](cluster, pinger):
@@ -168,7 +171,8 @@ def with_timing(objects: list[Any], timing: str) -> list[Any]:
 
 def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
     with open_cluster(directory, options.nodes) as cluster:
-        api, count = cluster.api, options.services
+        api = cluster.api
+        count = options.services
         policy = "Cluster" if options.spread else "Local"
         api.add_services(range(count), cluster.lab.nodes, policy)
         cluster.apply(with_timing(manifest("--spread" if options.spread else "--no-spread"), options.timing))
@@ -179,7 +183,8 @@ def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
         with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(count)]) as pinger:
             wait_for(pinger, "all addresses", lambda: not pinger.due and api.leases())
             SHOW.report_progress(f"{count} addresses are held")
-            before, writes = api.leases(), api.lease_writes()
+            before = api.leases()
+            writes = api.lease_writes()
             pinger.pause(REST_SECONDS)
             is_quiet = api.leases() == before  # the server renews one of its own
             written = 0.0 if is_quiet else (api.lease_writes() - writes) / REST_SECONDS

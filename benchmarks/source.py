@@ -212,17 +212,22 @@ PARTS = {"source": source_alone, "node": whole_node}
 
 
 async def measure(part: str, count: int, rounds: int) -> list[Row]:
-    api, arrivals, turns = StandIn(count), Arrivals(), Turns()
+    api = StandIn(count)
+    arrivals = Arrivals()
+    turns = Turns()
     source = ServicesSource(api, CONFIG, node="n1", rng=Random(1))
     garbage = GarbageCollection()
     garbage.collect_all()
-    memory, cpu, began = resident_megabytes(), time.process_time(), time.perf_counter()
+    memory = resident_megabytes()
+    cpu = time.process_time()
+    began = time.perf_counter()
     took = used = 0.0
     async with PARTS[part](source, arrivals):
         async with anyio.create_task_group() as tg:
             tg.start_soon(turns.run)
             await arrivals.addresses.wait_until(lambda addresses: addresses == count)
-            took, used = time.perf_counter() - began, time.process_time() - cpu
+            took = time.perf_counter() - began
+            used = time.process_time() - cpu
             await anyio.sleep(PAUSE_SECONDS)
             tg.cancel_scope.cancel()
         garbage.collect_all()  # as a node does when it is ready
@@ -230,7 +235,8 @@ async def measure(part: str, count: int, rounds: int) -> list[Row]:
         changes: list[float] = []
         for number in range(rounds):
             await anyio.sleep(PAUSE_SECONDS)
-            seen, cpu = arrivals.changes.value, time.process_time()
+            seen = arrivals.changes.value
+            cpu = time.process_time()
             api.change(endpoint_slice(number % count, shift=number + 1))
             await arrivals.changes.wait_until(lambda changes: changes > seen)  # noqa: B023 -- awaited at once
             await anyio.sleep(PAUSE_SECONDS)  # whatever is told of it afterwards counts, too

@@ -44,7 +44,8 @@ def took(backend: Backend, ranges: Ranges, *, is_change: bool) -> float:
 
 
 def run(kind: BackendKind, count: int, rounds: int) -> list[Row]:
-    ranges, fewer = ranges_of(count), ranges_of(count - 1)
+    ranges = ranges_of(count)
+    fewer = ranges_of(count - 1)
     figures: dict[str, list[float]] = {"first sync": [], "a change": [], "a look, idle": [], "a look, busy": []}
     for _ in range(rounds):
         backend = make_backend(kind, "bench")

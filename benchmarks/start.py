@@ -102,7 +102,8 @@ def control_process(keeper: int) -> int:
 def restarts(file: Path, state_dir: Path, rounds: int) -> Iterator[Row]:
     """Kill the control process again and again, and measure until the node holds its address."""
     client = Client(state_dir, timeout_seconds=1.0)
-    member, holder = list[float](), list[float]()
+    member = list[float]()
+    holder = list[float]()
     with running(file, state_dir) as keeper:
         wait_until(client, is_holder)
         for _ in range(rounds):
@@ -128,7 +129,8 @@ def main() -> int:
     ):
         subprocess.run(("ip", *command.split()), check=True)
     with tempfile.TemporaryDirectory() as folder:
-        file, state_dir = Path(folder, "config.yaml"), Path(folder, "state")
+        file = Path(folder, "config.yaml")
+        state_dir = Path(folder, "state")
         file.write_text(CONFIG)
         rows = list(commands(file, state_dir, options.rounds))
         rows.extend(restarts(file, state_dir, max(3, options.rounds // 3)))

@@ -35,7 +35,8 @@ from kubevip_proxy_tcp.plugin import TCP
 
 GROUP = "g"
 EVERY_SECONDS = 0.001
-ETH_P_ARP, SO_RCVBUFFORCE = 0x0806, 33
+ETH_P_ARP = 0x0806
+SO_RCVBUFFORCE = 33
 
 
 @frozen
@@ -96,11 +97,14 @@ class Neighbour:
 
     def read_announcements(self, since: float) -> list[float]:
         """Return for each address how long after `since`, a monotonic time, it was first announced."""
-        first, ahead = dict[bytes, float](), wall_clock_ahead()
+        first = dict[bytes, float]()
+        ahead = wall_clock_ahead()
         with suppress(BlockingIOError):
             while True:
                 frame, ancillary, *_ = self._socket.recvmsg(64, ANCILLARY_BYTES)
-                sender, target, at = frame[28:32], frame[38:42], received_at(ancillary, ahead)
+                sender = frame[28:32]
+                target = frame[38:42]
+                at = received_at(ancillary, ahead)
                 if sender == target and at >= since:
                     first.setdefault(sender, at - since)
         return list(first.values())

@@ -119,7 +119,8 @@ def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
         return [int(file.read_text().split()[0]) / 1e9 for file in threads]
 
     def ask(subject: Subject, carried: dict[str, list[float]]) -> float:
-        before, url = spent(subject), f"http://{subject.address}:{WEB}/"
+        before = spent(subject)
+        url = f"http://{subject.address}:{WEB}/"
         with rig.client.entered():
             found = wrk(subject, url, connections=64, seconds=seconds, headers={"Connection": "close"})
         busiest = max(after - start for start, after in zip(before, spent(subject), strict=True))
@@ -155,7 +156,8 @@ def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
     with contextlib.ExitStack() as stack:
         subjects = [stack.enter_context(rig.balancer(name, FEW))[0] for name in (RETURNING, "kernel", "haproxy")]
         subjects.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
-        running, one = list_processes(), {max(os.sched_getaffinity(0))}
+        running = list_processes()
+        one = {max(os.sched_getaffinity(0))}
         for pid in running:
             os.sched_setaffinity(pid, one)
         for case, headers in (("kept connections", {}), ("new connections", {"Connection": "close"})):
@@ -192,7 +194,9 @@ def many(rig: Rig, name: str) -> dict[str, float]:
 
 
 def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
-    rounds, seconds, rows = options.rounds, options.seconds, list[Row]()
+    rounds = options.rounds
+    seconds = options.seconds
+    rows = list[Row]()
     is_asked: Callable[[str], bool] = (options.only or CASES).__contains__
     rig = Rig(folder, options.python)
     with contextlib.closing(rig), contextlib.ExitStack() as stack:
@@ -201,7 +205,8 @@ def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
         running = [stack.enter_context(rig.balancer(name, FEW))[0] for name in asked]
         if not options.subjects:
             running.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
-        plain, client = [it for it in running if it.name != SPLICING], rig.client
+        plain = [it for it in running if it.name != SPLICING]
+        client = rig.client
         if is_asked("connections"):
             rows += rates(client, plain, rounds, seconds, is_kept=False)[0]
         if is_asked("requests") or is_asked("p99"):

@@ -20,7 +20,9 @@ from balancers import SPLICING, Subject, wait_until
 from kubevip_lab._network.network import SUBNET, open_network
 
 #: The port of a balancer is that of its backends: bytes, an endless stream, and the server of the changed listener.
-WEB, STREAM, OTHER_WEB = 8000, 8001, 8002
+WEB = 8000
+STREAM = 8001
+OTHER_WEB = 8002
 #: From here on there are the ports of the balancer that has many.
 FIRST = 10_000
 LISTENERS = 1000
@@ -28,7 +30,8 @@ LISTENERS = 1000
 IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 200)
 BACKENDS = tuple(str(SUBNET[256 + last]) for last in range(1, 11))
 #: The balancer with direct return, and its virtual IP, which the servers have, too.
-RETURNING, VIP = "returning", SUBNET[100]
+RETURNING = "returning"
+VIP = SUBNET[100]
 
 SERVERS = """
 daemon off; pid {folder}/servers.pid; error_log /dev/null; worker_processes 1;
@@ -110,7 +113,8 @@ class Rig:
     """Clients, servers and balancers, each on a host of its own."""
 
     def __init__(self, folder: Path, python: str) -> None:
-        self.folder, self._python = folder, python
+        self.folder = folder
+        self._python = python
         self._stack = contextlib.ExitStack()
         self.network = self._stack.enter_context(open_network())
         self.client = self.network.add_host("client", SUBNET[11])

@@ -19,8 +19,10 @@ HEARTBEAT = bytes(250)
 
 def meet(one: Keys, other: Keys) -> tuple[TlsChannel, TlsChannel]:
     """Both sides of a handshake, one after the other."""
-    asking, serving = TlsChannel(one.client, is_server=False), TlsChannel(other.server, is_server=True)
-    data, has_met = b"", False
+    asking = TlsChannel(one.client, is_server=False)
+    serving = TlsChannel(other.server, is_server=True)
+    data = b""
+    has_met = False
     while not has_met:
         has_met = asking.shake(data)
         serving.shake(asking.outgoing())

@@ -12,7 +12,11 @@ from html import escape
 from pathlib import Path
 from typing import Any, NamedTuple
 
-WIDTH, LEFT, LONGEST_BAR, BAR_HEIGHT, GAP = 720, 220, 300, 15, 10
+WIDTH = 720
+LEFT = 220
+LONGEST_BAR = 300
+BAR_HEIGHT = 15
+GAP = 10
 COLOURS = ("#1f7a4d", "#9aa5b1", "#7cc79f", "#d0a24c")
 
 FAULTS = {
@@ -75,7 +79,8 @@ def draw(title: str, groups: Mapping[str, Sequence[Bar]]) -> Iterator[str]:
     """Yield the lines of an SVG with horizontal bars, which begin at zero."""
     bars = [bar for group in groups.values() for bar in group]
     colours = dict(zip(dict.fromkeys(bar.subject for bar in bars), COLOURS, strict=False))
-    height, scale = 62 + len(bars) * BAR_HEIGHT + len(groups) * GAP, LONGEST_BAR / max(bar.value for bar in bars)
+    height = 62 + len(bars) * BAR_HEIGHT + len(groups) * GAP
+    scale = LONGEST_BAR / max(bar.value for bar in bars)
     yield f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}"'
     yield ' font-family="sans-serif" font-size="12" fill="#1f2933">'
     yield f'<rect width="{WIDTH}" height="{height}" fill="#fff"/>'

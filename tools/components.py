@@ -26,7 +26,8 @@ def resolve(folder: Path) -> list[dict[str, Any]]:
 
 def describe(metadata: dict[str, Any]) -> dict[str, Any]:
     """Return a distribution as a component."""
-    name, version = re.sub(r"[-_.]+", "-", metadata["name"]).lower(), metadata["version"]
+    name = re.sub(r"[-_.]+", "-", metadata["name"]).lower()
+    version = metadata["version"]
     component = {"type": "library", "name": name, "version": version, "purl": f"pkg:pypi/{name}@{version}"}
     if expression := metadata.get("license_expression"):
         return component | {"licenses": [{"expression": expression}]}

@@ -102,7 +102,8 @@ def keys_within(kind: Any, key: str) -> Iterator[tuple[str, str, str]]:
 
 def show_type(kind: Any) -> str:
     """Say in words what a file may have for a type."""
-    origin, inner = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    inner = get_args(kind)
     if origin is Annotated:
         return show_type(inner[0])
     if origin in (Union, UnionType):
@@ -220,7 +221,8 @@ def remarks(cls: type) -> dict[str, str]:
 
 def json_type(kind: Any) -> str:
     """Name a type of the status as JSON has it."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is UnionType:
         return " or ".join(map(json_type, arguments))
     if origin is tuple:

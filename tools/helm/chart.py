@@ -108,7 +108,8 @@ def _templates() -> dict[str, str]:
             refused.setdefault(REFUSALS[str(error).partition(":")[0]], {})[number] = None
         else:
             by_name["control-plane" if wanted.vips else "services"][number] = wanted
-    templating, valid = Templating(switches), {**by_name["services"], **by_name["control-plane"]}
+    templating = Templating(switches)
+    valid = {**by_name["services"], **by_name["control-plane"]}
     files = {"refusals": [*_HEAD, _SWITCHES]}
     for why, some in refused.items():
         files["refusals"] += templating.only_in(some, some | valid, [f'{{{{- fail "{why}" }}}}'])

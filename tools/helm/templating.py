@@ -52,7 +52,8 @@ class Templating:
     """
 
     def __init__(self, switches: Sequence[frozenset[str]]) -> None:
-        everything, self._literals = bits(range(len(switches))), dict[str, int]()
+        everything = bits(range(len(switches)))
+        self._literals = dict[str, int]()
         for name in sorted(frozenset[str]().union(*switches)):
             is_on = bits(number for number, on in enumerate(switches) if name in on)
             self._literals |= {f"$on.{name}": is_on, f"(not $on.{name})": everything & ~is_on}

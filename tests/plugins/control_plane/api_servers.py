@@ -44,7 +44,8 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
         certificate = self._sign(subject, key, list(names))
-        cert_file, key_file = self.folder / f"{file}.crt", self.folder / f"{file}.key"
+        cert_file = self.folder / f"{file}.crt"
+        key_file = self.folder / f"{file}.key"
         cert_file.write_bytes(certificate.public_bytes(Encoding.PEM))
         key_file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
         return cert_file, key_file

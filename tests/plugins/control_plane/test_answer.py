@@ -15,7 +15,9 @@ class Server:
     """A stream that gives its answer in parts of `size` bytes, and then ends."""
 
     def __init__(self, answer: bytes, size: int = LIMIT_BYTES) -> None:
-        self.unread, self.size, self.asked = answer, size, b""
+        self.unread = answer
+        self.size = size
+        self.asked = b""
 
     async def send(self, data: bytes) -> None:
         self.asked += data
@@ -23,7 +25,8 @@ class Server:
     async def receive(self, most: int) -> bytes:
         if not self.unread:
             raise anyio.EndOfStream
-        part, self.unread = self.unread[: min(most, self.size)], self.unread[min(most, self.size) :]
+        part = self.unread[: min(most, self.size)]
+        self.unread = self.unread[len(part) :]
         return part
 
 

@@ -16,7 +16,8 @@ from kubevip_control_plane._installers import INSTALLERS
 @pytest.fixture
 def authority(tmp_path, monkeypatch):
     """The CA of a k3s whose files are in the test's folder."""
-    made, k3s = Authority(tmp_path / "tls"), INSTALLERS["k3s"]
+    made = Authority(tmp_path / "tls")
+    k3s = INSTALLERS["k3s"]
     client = evolve(k3s.client, ca_cert=str(made.ca), ca_key=str(made.key), auto_deploy=str(tmp_path / "manifests"))
     monkeypatch.setitem(INSTALLERS, "k3s", evolve(k3s, ca_cert=str(made.ca), client=client))
     return made
@@ -29,7 +30,8 @@ def run(tmp_path, *options):
 @pytest.mark.anyio
 async def test_check_logs_in_as_a_user_without_groups(authority, tmp_path):
     assert run(tmp_path) == 0
-    cert, key = tmp_path / "out" / "tls.crt", tmp_path / "out" / "tls.key"
+    cert = tmp_path / "out" / "tls.crt"
+    key = tmp_path / "out" / "tls.key"
     server = ApiServer(authority)
     async with server.running():
         config = ApiServerConfig(port=Port(server.port), ca_file=authority.ca, cert_file=cert, key_file=key)

@@ -40,7 +40,8 @@ def test_configured_files_are_the_only_ones(tmp_path: Path) -> None:
 
 
 def test_first_file_that_appears_is_used(tmp_path: Path) -> None:
-    first, second = tmp_path / "1" / "ca.crt", tmp_path / "2" / "ca.crt"
+    first = tmp_path / "1" / "ca.crt"
+    second = tmp_path / "2" / "ca.crt"
     credentials = Credentials([TlsFiles(ca=first), TlsFiles(ca=second)])
     with pytest.raises(CredentialsError, match=f"{first}, {second}: not there yet"):
         credentials.read()

@@ -248,8 +248,10 @@ def test_static_pod_brings_its_configuration_along(installer: str) -> None:
         (instance,) = (it for it in desired.instances if it.kind is Kind.ELECTION)
         raft = structure(instance.section, RaftConfig)
         assert (warnings, str(raft.join), raft.first) == ((), "192.168.0.75", bool(options))
-        (container,), (maker, *_) = pod["spec"]["containers"], pod["spec"]["initContainers"]
-        key, folder = maker["args"][3], maker["args"][-1]
+        (container,) = pod["spec"]["containers"]
+        (maker, *_) = pod["spec"]["initContainers"]
+        key = maker["args"][3]
+        folder = maker["args"][-1]
         assert (str(raft.pki), key) == (folder, INSTALLERS[installer].ca_key)
         assert key in {it["mountPath"] for it in maker["volumeMounts"]}
         assert key not in {it["mountPath"] for it in container["volumeMounts"]}  # it speaks to the network
@@ -301,7 +303,8 @@ def test_pod_mounts_each_file_of_the_health_check(installer: str) -> None:
     "arguments", [("pod",), ("pod", "--election", "k8s"), ("pod", "--vip", "192.168.0.75"), K8S, RAFT], ids=words
 )
 def test_network_container_sees_no_key_of_the_cluster(installer: str, arguments: tuple[str, ...]) -> None:
-    spec, way = pod_of(manifest(*arguments, "--installer", installer)), INSTALLERS[installer]
+    spec = pod_of(manifest(*arguments, "--installer", installer))
+    way = INSTALLERS[installer]
     secrets = [way.ca_key, "/etc/kubernetes/pki/sa.key", f"/etc/rancher/{installer}/{installer}.yaml"]
     if way.client is not None:
         secrets += [way.client.ca_key, way.client.admin_key, way.client.auto_deploy]
@@ -412,7 +415,8 @@ def test_services_are_held_as_the_command_says(arguments: tuple[str, ...]) -> No
     assert isinstance(source.config, K8sSourceConfig)
     assert source.config.mode is Mode.SERVICES
     assert source.config.addresses == (ip_network("192.168.0.96/27"), ip_network("2001:db8:1::/64"))
-    lease, by_lease = "kube-system/plndr-svcs-lock", "k8s" in arguments
+    lease = "kube-system/plndr-svcs-lock"
+    by_lease = "k8s" in arguments
     assert (source.config.lease, source.config.former_lease) == ((lease, None) if by_lease else (None, lease))
     assert source.config.election == (None if by_lease else "raft")
     # on the control plane by way of the node's own API server: the cluster IP may come after the virtual IP

@@ -92,7 +92,8 @@ def test_starboard_stays_out_where_kube_proxy_balances():
 
 
 def test_existing_pools_are_used_and_left_alone():
-    without, with_pools = manifest("--existing-pools"), manifest(*POOLS)
+    without = manifest("--existing-pools")
+    with_pools = manifest(*POOLS)
     assert without == {key: it for key, it in with_pools.items() if key != ("ConfigMap", "kubevip-pools")}
     assert not {"plndr", "kubevip"} & {name for _, name in with_pools}
 

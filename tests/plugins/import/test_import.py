@@ -14,7 +14,7 @@ from kubevip import Kind, Machine
 from kubevip._cli.main import main
 from kubevip.errors import ConfigError
 from kubevip_import._command import convert
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 from kubevip_import._files import File, read_file
 from kubevip_import._statement import Statement
 from kubevip_import._writing import write_draft
@@ -30,7 +30,7 @@ def run(*texts: str, machines=("", "", "")):
     """Return the configuration, and the texts of the lines that are lost."""
     files = [File(name=f"f{it}.conf", text=text, machine=machines[it]) for it, text in enumerate(texts)]
     draft = convert(files)
-    return yaml.safe_load(write_draft(draft)), [it.text for it in draft.remarks if it.fate is Fate.LOST]
+    return yaml.safe_load(write_draft(draft)), [it.text for it in draft.remarks if it.kind is RemarkKind.LOST]
 
 
 @outside_user_namespace
@@ -120,8 +120,8 @@ def test_instance_gets_what_keepalived_makes_of_its_lines(lines, election, fail_
 )
 def test_script_becomes_a_check(script, check) -> None:
     config, lost = run(TRACKED % (script, "weight -20\ninterval 3\ntimeout 10"))
-    pace = {"interval": "3s", "timeout": "10s", "rise": 1, "fall": 1, "weight": -20}
-    assert (config["groups"]["web"]["healthCheck"], lost) == ([check | pace], [])
+    timing = {"interval": "3s", "timeout": "10s", "rise": 1, "fall": 1, "weight": -20}
+    assert (config["groups"]["web"]["healthCheck"], lost) == ([check | timing], [])
 
 
 def test_script_that_would_have_no_effect_is_pointed_out() -> None:
@@ -279,7 +279,7 @@ def test_import_fails_when_no_machine_would_accept_the_result(tmp_path, capsys) 
 @pytest.mark.parametrize("text", ["include k\n" * 50, "$A=${A}${A}x\ninclude $A\n", "include missing.conf\n"])
 def test_endless_or_missing_include_is_lost(tmp_path, text) -> None:
     (tmp_path / "k").write_text(text)
-    assert Fate.LOST in {it.fate for it in convert([read_file(tmp_path / "k")]).remarks}
+    assert RemarkKind.LOST in {it.kind for it in convert([read_file(tmp_path / "k")]).remarks}
 
 
 @pytest.mark.parametrize(
@@ -534,7 +534,8 @@ def test_port_of_a_whole_family_beside_one_of_its_addresses_is_lost() -> None:
 
 
 def test_work_grows_with_the_number_of_servers_and_no_faster(monkeypatch) -> None:
-    looks, begins = [], Statement.begins
+    looks = []
+    begins = Statement.begins
     monkeypatch.setattr(Statement, "begins", lambda *arguments: looks.append(1) or begins(*arguments))
 
     def count(servers):
@@ -559,7 +560,8 @@ def test_no_line_is_dropped_in_silence(name) -> None:
 @pytest.mark.computing
 @pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])
 def test_spoilt_files_crash_nothing(name) -> None:
-    rng, words = Random(36), re.findall(r"\S+|\n", (FILES / name).read_text() + (FILES / "conf.d/dns.conf").read_text())
+    rng = Random(36)
+    words = re.findall(r"\S+|\n", (FILES / name).read_text() + (FILES / "conf.d/dns.conf").read_text())
     odd = [
         "{",
         "}",

@@ -62,7 +62,8 @@ def _set_address(address: str, *, up: bool) -> None:
     if up:
         with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
             sender.bind((DEVICE, 0x0806))
-            mac, vip = sender.getsockname()[4], socket.inet_aton(address)
+            mac = sender.getsockname()[4]
+            vip = socket.inet_aton(address)
             ethernet = b"\xff" * 6 + mac + struct.pack("!HHHBBH", 0x0806, 1, 0x0800, 6, 4, 1)
             sender.send(ethernet + mac + vip + bytes(6) + vip)
 

@@ -202,7 +202,8 @@ def test_picture_shows_stretches_faults_and_two_holders() -> None:
         root = ET.fromstring(report.svg())
         return [bar.attrib["fill"] for bar in root.iter("{http://www.w3.org/2000/svg}rect") if len(bar)]
 
-    before, after = colours(example()), colours(example(overlaps=(TWICE,)))
+    before = colours(example())
+    after = colours(example(overlaps=(TWICE,)))
     assert (len(before), before.count("#ff0000")) == (4, 0)
     assert (len(after), after.count("#ff0000")) == (6, 2)
 

@@ -94,7 +94,8 @@ def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena
 
     That they are never late by their own fault is shown in `test_probers.py`.
     """
-    outage_seconds, names = 0.2, ("icmp", "http", "arp")
+    outage_seconds = 0.2
+    names = ("icmp", "http", "arp")
 
     def wait_for_new_answers(watch: Watch) -> None:
         now = time.monotonic()
@@ -203,7 +204,7 @@ def test_lab_says_when_it_is_behind_with_reading_answers() -> None:
     with watch.fed(process, {"arp": Prober(interval=0.001)}):
         while watch.unread < 2000:
             os.sched_yield()
-        assert round.what_is_missing(nobody, watch).startswith(
+        assert round.describe_unreadiness(nobody, watch).startswith(
             "this machine is too busy: the lab has not yet read 2000 answers"
         )
 
@@ -278,10 +279,11 @@ def test_round_is_good_when_exactly_one_node_held(fields: dict[str, Any], troubl
 
 def test_demo_says_which_takeover_failed_and_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (0.0, 0.0, 0.0))
-    good, lost = example(10.0, 10.0), example(10.0, 10.0, fault="freeze", holder_after=None)
+    good = example(10.0, 10.0)
+    lost = example(10.0, 10.0, fault="freeze", holder_after=None)
     seen = Demonstration(subject="kubevip", backends=("b1",), rounds=(good, lost))
-    assert seen.verdict == "not every takeover worked: n1 frozen (SIGSTOP): no node took over"
+    assert seen.verdict == "not every failover worked: n1 frozen (SIGSTOP): no node took over"
     assert (
-        evolve(seen, rounds=(good,)).verdict == "every takeover worked, and two nodes never answered at the same time"
+        evolve(seen, rounds=(good,)).verdict == "every failover worked, and two nodes never answered at the same time"
     )
     assert evolve(seen, backends=()).verdict == "the client reached no backend through the address"

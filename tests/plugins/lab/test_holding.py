@@ -6,7 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_lab._watch.measure import Answer, Overlap, Stretch, Tracker, longest_gap, overlaps, without_blind_moments
+from kubevip_lab._watch.measure import (
+    Overlap,
+    ProbeRecord,
+    Stretch,
+    Tracker,
+    longest_gap,
+    overlaps,
+    without_blind_moments,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,7 +30,7 @@ def tracked(**numbers: Iterable[int]) -> list[Stretch]:
     tracker = Tracker()
     for host, answered in numbers.items():
         for number in answered:
-            tracker.add(VIP, host, Answer(number=number, sent=number - 0.5, received=float(number)))
+            tracker.add(VIP, host, ProbeRecord(number=number, sent=number - 0.5, received=float(number)))
     return tracker.stretches()
 
 
@@ -98,12 +106,13 @@ def test_overlap_shorter_than_the_tolerance_is_left_out() -> None:
     st.sets(st.integers(0, 100)),
 )
 def test_successive_holders_never_overlap(turns: list[tuple[str, int]], lost: set[int]) -> None:
-    tracker, number = Tracker(), 0
+    tracker = Tracker()
+    number = 0
     for host, length in turns:
         for _ in range(length):
             number += 1
             if number not in lost:
-                tracker.add(VIP, host, Answer(number=number, sent=number - 0.5, received=float(number)))
+                tracker.add(VIP, host, ProbeRecord(number=number, sent=number - 0.5, received=float(number)))
 
     assert overlaps(tracker.stretches()) == []
 

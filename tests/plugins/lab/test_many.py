@@ -89,7 +89,8 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
                     announce(new, part)
                     pinger.pump(0.1)
                     known += [monotonic() - began] * len(part)
-                moved, doubles = pinger.silences(), list(pinger.doubles)
+                moved = pinger.silences()
+                doubles = list(pinger.doubles)
                 network.restore("a")
                 pinger.pump(5.0, lambda: bool(pinger.doubles))
                 return {"known": known, "moved": moved, "doubles before": doubles, "doubles": pinger.doubles}

@@ -6,20 +6,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_lab._watch.measure import Answer, longest_silence, two_holders_seconds
+from kubevip_lab._watch.measure import ProbeRecord, longest_silence, two_holders_seconds
 
 INTERVAL = 0.01
 
 
-def received_at(*moments: float) -> list[Answer]:
+def received_at(*moments: float) -> list[ProbeRecord]:
     return [
-        Answer(number=number, sent=moment - 0.001, received=moment) for number, moment in enumerate(sorted(moments))
+        ProbeRecord(number=number, sent=moment - 0.001, received=moment)
+        for number, moment in enumerate(sorted(moments))
     ]
 
 
-def claims(**numbers: object) -> list[Answer]:
+def claims(**numbers: object) -> list[ProbeRecord]:
     return [
-        Answer(number=number, sent=number * INTERVAL, received=number * INTERVAL, by=by)
+        ProbeRecord(number=number, sent=number * INTERVAL, received=number * INTERVAL, by=by)
         for by, answered in numbers.items()
         for number in list(answered)  # ranges and lists
     ]
@@ -80,7 +81,7 @@ def test_silence_ignores_the_order_of_answers(moments: list[float], a: float, b:
         pytest.param(claims(a=[*range(10), *range(60, 70)], b=range(20, 100)), 10, id="back without being let"),
     ],
 )
-def test_two_holders_are_counted_by_probes(answers: list[Answer], probes: int) -> None:
+def test_two_holders_are_counted_by_probes(answers: list[ProbeRecord], probes: int) -> None:
     assert two_holders_seconds(answers, INTERVAL) == pytest.approx(probes * INTERVAL)
 
 

@@ -8,14 +8,17 @@ import pytest
 
 from kubevip_lab._programs import probes
 
-INTERVAL, PROBES = 0.01, 50
+INTERVAL = 0.01
+PROBES = 50
 
 
 class Nobody:
     """An asker that gets no answer, its records, and a clock that moves only while the prober waits."""
 
     def __init__(self):
-        self.now, self.asked_at, self.records = 0.0, [], []
+        self.now = 0.0
+        self.asked_at = []
+        self.records = []
 
     def wait(self, seconds):
         self.now += seconds
@@ -53,13 +56,13 @@ def test_http_prober_waits_for_no_handshake(monkeypatch) -> None:
     """A server whose queue is full drops the first packet of a connection."""
     monkeypatch.setattr(probes, "monotonic", lambda: 0.0)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server:
-        asker = probes.HttpAsker(*server.getsockname(), Nobody())
+        sender_id = probes.HttpSender(*server.getsockname(), Nobody())
         try:
             for number in range(PROBES):
-                asker.ask(number)
-            assert asker._connecting
-            assert len(asker._connecting) + len(asker._asked) == PROBES
+                sender_id.ask(number)
+            assert sender_id._connecting
+            assert len(sender_id._connecting) + len(sender_id._asked) == PROBES
         finally:
-            asker.epoll.close()
-            for _, _, connection in (*asker._connecting.values(), *asker._asked.values()):
+            sender_id.epoll.close()
+            for _, _, connection in (*sender_id._connecting.values(), *sender_id._asked.values()):
                 connection.close()

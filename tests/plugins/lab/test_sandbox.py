@@ -101,7 +101,8 @@ def test_sandbox_raises_when_its_process_ends() -> None:
 
 @pytest.mark.netns
 def test_interrupt_reaches_the_body_and_its_cleanup(tmp_path: Path) -> None:
-    caller, before = os.getpid(), signal.getsignal(signal.SIGINT)
+    caller = os.getpid()
+    before = signal.getsignal(signal.SIGINT)
 
     def body() -> None:
         # A fork without exec, so the caller's number of us is unknown here: a helper outside sends the signal.

@@ -10,7 +10,9 @@ import pytest
 from kubevip_lab._rounds.timeline import describe, write_timeline
 
 VIP = IPv4Address("10.77.0.100")
-NODE, CLIENT, NOBODY = IPv4Address("10.77.0.11"), IPv4Address("10.77.0.2"), IPv4Address(0)
+NODE = IPv4Address("10.77.0.11")
+CLIENT = IPv4Address("10.77.0.2")
+NOBODY = IPv4Address(0)
 MACS = bytes(12)
 
 

@@ -30,7 +30,8 @@ from kubevip_manager._node.source import ManagerSource
 
 pytestmark = pytest.mark.anyio
 
-API, WEB = "192.168.0.75", "192.168.0.80"
+API = "192.168.0.75"
+WEB = "192.168.0.80"
 CONTROL_PLANE = {"group": "api", "leases": ["kube-system/lock"]}
 ROLE = {"node-role.kubernetes.io/control-plane": ""}
 
@@ -64,8 +65,8 @@ def hold(told, *held):
 
 
 @asynccontextmanager
-async def running(cluster, folder, read_machine=Machine, **data):
-    host = evolve(make_host(folder, node_name="n1"), machine=read_machine)
+async def running(cluster, directory, read_machine=Machine, **data):
+    host = evolve(make_host(directory, node_name="n1"), machine=read_machine)
     told = Following(
         ManagerSource(cluster.api(), structure(Section(provider="manager", data=data), ManagerConfig), host)
     )
@@ -132,7 +133,7 @@ async def test_labels_move_to_the_holder(cluster, tmp_path, may_patch):
 
 
 @pytest.mark.parametrize(
-    ("found", "suspects"),
+    ("found", "candidates"),
     [
         (machine("192.168.0.11/24", f"{API}/32"), [API]),
         (machine("192.168.0.11/24", f"{API}/24"), [API]),
@@ -143,8 +144,8 @@ async def test_labels_move_to_the_holder(cluster, tmp_path, may_patch):
         (machine("10.96.0.1/32", f"{WEB}/32", name="kube-ipvs0"), []),
     ],
 )
-def test_only_an_additional_address_is_a_suspect(found, suspects):
-    assert [str(it.address) for it in leftovers.find_suspects(found, [24]) if it.is_additional] == suspects
+def test_only_an_additional_address_is_a_suspect(found, candidates):
+    assert [str(it.address) for it in leftovers.find_candidates(found, [24]) if it.is_additional] == candidates
 
 
 async def in_this_thread(function, *arguments, **options):  # virtual time would run away from a thread
@@ -156,7 +157,7 @@ async def test_leftover_goes_when_kube_vip_stops_renewing(cluster, tmp_path, mon
     here = ["192.168.0.11/32", f"{API}/32", f"{WEB}/32", "192.168.0.99/32"]
 
     monkeypatch.setattr(leftovers.to_thread, "run_sync", in_this_thread)
-    monkeypatch.setattr(leftovers, "remove_address", lambda suspect: here.remove(f"{suspect.address}/32"))
+    monkeypatch.setattr(leftovers, "remove_address", lambda candidate: here.remove(f"{candidate.address}/32"))
     cluster.put(NODES, node("n1", "192.168.0.11"))
     cluster.put(SERVICES, service())
     cluster.put(SERVICES, service("greedy", ip="192.168.0.11"))
@@ -203,16 +204,16 @@ def test_kernel_removes_a_leftover_and_no_other_address():
             Path(f"/proc/sys/net/ipv6/conf/{DEVICE}/disable_ipv6").write_text("0")
             for left in map(ip_interface, ("10.77.0.75/24", "10.77.0.76/32", "fd77::75/128")):
                 subprocess.run(["ip", "address", "add", str(left), "dev", DEVICE], check=True)
-                suspect = leftovers.Suspect(left.ip, left.network.prefixlen, DEVICE)
-                leftovers.remove_address(suspect)
+                candidate = leftovers.Candidate(left.ip, left.network.prefixlen, DEVICE)
+                leftovers.remove_address(candidate)
                 with pytest.raises(OSError, match="assign requested address"):
-                    leftovers.remove_address(suspect)
+                    leftovers.remove_address(candidate)
             return [str(it.ip) for it in read_machine().interface(DEVICE).addresses if not it.is_link_local]
 
     assert sandbox.call(body) == ["10.77.0.11"]
 
 
-@pytest.mark.parametrize(("on_loopback", "suspects"), [(False, []), (True, [API])])
-def test_address_on_lo_is_a_suspect_only_on_request(on_loopback, suspects):
+@pytest.mark.parametrize(("on_loopback", "candidates"), [(False, []), (True, [API])])
+def test_address_on_lo_is_a_suspect_only_on_request(on_loopback, candidates):
     found = machine("127.0.0.1/8", f"{API}/32", "::1/128", name="lo")
-    assert [str(it.address) for it in leftovers.find_suspects(found, [], on_loopback=on_loopback)] == suspects
+    assert [str(it.address) for it in leftovers.find_candidates(found, [], on_loopback=on_loopback)] == candidates

@@ -6,16 +6,19 @@ from tests.plugins.source_k8s.objects import service
 
 import kubevip_k8s
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, Fail, FakeCluster
-from kubevip_manager._command.memory import MIB, find_memory_limit, judge_memory_limit
+from kubevip_manager._command.memory import MIB, check_memory_limit, find_memory_limit
 from kubevip_manager._command.rights import find_missing_rights
 
 pytestmark = pytest.mark.anyio
 
 GROUPS = {"leases": "coordination.k8s.io", "endpointslices": "discovery.k8s.io"}
-ELECT, FOLLOW_NODES = ["get leases", "update leases", "create leases"], ["list nodes", "watch nodes"]
+ELECT = ["get leases", "update leases", "create leases"]
+FOLLOW_NODES = ["list nodes", "watch nodes"]
 SERVE = ["list services", "watch services", "get services", "update services/status"]
-EACH, LABELS = {"svc_election": "true"}, {"enable_node_labeling": "true"}
-LOCAL, EGRESS = service(policy="Local"), service(annotations={"egress": "true"})
+EACH = {"svc_election": "true"}
+LABELS = {"enable_node_labeling": "true"}
+LOCAL = service(policy="Local")
+EGRESS = service(annotations={"egress": "true"})
 
 
 @pytest.fixture
@@ -109,5 +112,5 @@ def test_start_warns_of_a_tight_memory_limit(tmp_path, own, files, is_tight):
     for name, content in {"own": own, **files}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(content))
-    warning = judge_memory_limit(find_memory_limit(tmp_path, tmp_path / "own"), does_more=True)
+    warning = check_memory_limit(find_memory_limit(tmp_path, tmp_path / "own"), does_more=True)
     assert "limit of 64Mi" in warning if is_tight else not warning

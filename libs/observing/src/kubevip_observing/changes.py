@@ -30,10 +30,12 @@ EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 _PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
 
 #: The pause before a look, in which a takeover ends; and the longest time before the first look.
-SETTLE_SECONDS, FIRST_POLL_SECONDS = 0.02, 1.0
+SETTLE_SECONDS = 0.02
+FIRST_POLL_SECONDS = 1.0
 
 #: A look at thousands of groups is long work. The rest after it is so many times as long, to leave time for takeovers.
-REST_FACTOR, LONGEST_REST_SECONDS = 5.0, 10.0
+REST_FACTOR = 5.0
+LONGEST_REST_SECONDS = 10.0
 
 #: How long the remaining changes may take when the observer closes. The keeper gives a whole stop 10 s.
 CLOSE_SECONDS = 5.0
@@ -129,14 +131,18 @@ class GroupChanges:
         groups: Collection[str],
         is_busy: Callable[[], bool] = bool,
     ) -> None:
-        self._host, self._deliver, self._groups, self._is_busy = host, deliver, groups, is_busy
+        self._host = host
+        self._deliver = deliver
+        self._groups = groups
+        self._is_busy = is_busy
         self._logger = logging.getLogger(f"kubevip.{name}")
         before: Mapping[str, object] = host.handed_over.state if host.handed_over is not None else {}
         self._known = {name: _restore(part(before, name)) for name in before}
         self._resuming = set(self._known)  # groups that the version before knew, and this one has yet to pick up
         self._resume_by = current_time() + UPGRADE_SECONDS
         self._waiting: deque[Change] = deque(maxlen=MOST_WAITING)
-        self._is_prompted, self._has_waiting = Event(), Event()
+        self._is_prompted = Event()
+        self._has_waiting = Event()
         self._is_closing = self._is_delivering = False
         self._problem = ""
 
@@ -196,7 +202,8 @@ class GroupChanges:
         if is_last or current_time() >= self._resume_by:
             self._resuming.clear()
         for group in {**self._known, **found}:
-            before, now = self._known.get(group), found.get(group)
+            before = self._known.get(group)
+            now = found.get(group)
             if self._groups and group not in self._groups:
                 continue
             if group in self._resuming and (now is None or not now.holder):

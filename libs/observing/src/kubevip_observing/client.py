@@ -54,7 +54,11 @@ async def get(
     except h11.LocalProtocolError:
         raise ValueError("the request has characters that HTTP does not allow") from None  # its text may show a token
     await stream.send(http.send(request))
-    status, pieces, is_whole, beginning, left = None, list[bytes](), False, b"", most_bytes
+    status = None
+    pieces = list[bytes]()
+    is_whole = False
+    beginning = b""
+    left = most_bytes
     is_cut = False
     try:
         while not is_whole and (status is None or wants_body(status)):
@@ -69,7 +73,8 @@ async def get(
                 if left <= 0 or not _VERSION.startswith(beginning[: len(_VERSION)]):
                     break
                 data = await stream.receive(min(left, _READ_BYTES))
-                beginning, left = (beginning + data)[:_BEGINNING_BYTES], left - len(data)
+                beginning = (beginning + data)[:_BEGINNING_BYTES]
+                left = left - len(data)
                 http.receive_data(data)
     except (h11.RemoteProtocolError, EndOfStream) as error:
         is_cut = isinstance(error, EndOfStream)

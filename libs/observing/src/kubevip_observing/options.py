@@ -18,7 +18,8 @@ def split(listen: str) -> tuple[IPv4Address | IPv6Address, int]:
         address = ip_address(host[1:-1] if is_in_brackets else host)
         number = int(port) if port.isascii() and port.isdigit() else 0
     except ValueError:
-        address, number = None, 0
+        address = None
+        number = 0
     if address is None or not 0 < number < 1 << 16 or (address.version == 6) != is_in_brackets:
         raise ValueError(
             f'expected an address and a port such as "127.0.0.1:2112" or "[::1]:2112", got "{listen[:80]}"'

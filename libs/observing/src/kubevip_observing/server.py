@@ -30,7 +30,9 @@ ANSWER_SECONDS = 10.0  # and so long until it has read the answer
 MOST_REQUESTS = 8  # are worked on at a time; more are turned away
 MOST_AWAITED = 32  # clients that are waited for; one more takes the place of the slowest
 PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is still sending
-PARTING_READS, PARTING_BYTES = 256, 65536  # so many pieces of this size are read meanwhile, and dropped
+# so many pieces of this size are read meanwhile, and dropped
+PARTING_READS = 256
+PARTING_BYTES = 65536
 
 
 @frozen(kw_only=True)
@@ -118,7 +120,9 @@ class _Clients:
     def __init__(
         self, answer: Callable[[Request], Awaitable[Answer]], methods: Collection[str], logger: logging.Logger
     ) -> None:
-        self._answer, self._methods, self._logger = answer, methods, logger
+        self._answer = answer
+        self._methods = methods
+        self._logger = logger
         self._requests = 0
         self._awaited: dict[CancelScope, None] = {}  # the one that is waited for the longest comes first
 
@@ -206,7 +210,8 @@ def _request(head: h11.Request, body: bytes) -> Request:
     headers: dict[str, str] = {}
     for name, value in head.headers:
         # Parts of `Accept` go into the answer's header, which is ASCII.
-        key, text = name.decode("ascii"), value.decode("ascii", "replace")
+        key = name.decode("ascii")
+        text = value.decode("ascii", "replace")
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
     path, _, query = head.target.decode("ascii", "replace").partition("?")
     return Request(method=head.method.decode("ascii"), path=path, query=query, headers=headers, body=body)

@@ -43,7 +43,8 @@ class HttpCheck:
     """Passes while a request gets a good status."""
 
     def __init__(self, config: HttpConfig) -> None:
-        self._config, self._server = config, config.server
+        self._config = config
+        self._server = config.server
         self._context: ssl.SSLContext | None = None
 
     async def probe(self, target: Target) -> CheckResult:

@@ -31,7 +31,8 @@ class ProcessCheck:
     """Passes while a process of the name runs, or the process that the pid file names."""
 
     def __init__(self, config: ProcessConfig) -> None:
-        self._config, self._name = config, os.fsencode(config.name)[:NAME_BYTES]
+        self._config = config
+        self._name = os.fsencode(config.name)[:NAME_BYTES]
         self._found: list[int] = []  # by the last search; there is no new one while any of them runs
 
     async def probe(self, target: Target) -> CheckResult:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Place, Problem, Provider, Severity, hookimpl, make_tls_context
+from kubevip import Description, Place, Problem, Provider, hookimpl, make_tls_context
 from kubevip_checks._config import HttpConfig, ProcessConfig, TcpConfig, show_server
 
 if TYPE_CHECKING:
@@ -54,21 +54,9 @@ def _try_ca_file(config: TcpConfig | HttpConfig, outlook: Outlook) -> tuple[Prob
 
 
 def describe_process_check(config: ProcessConfig, outlook: Outlook) -> Description:
-    """Name the process that is looked for, and warn of a pid file that the daemon's unit keeps from it."""
-    from kubevip_netfilter.unit import find_unit
-
+    """Name the process that the check looks for."""
     which = f"process {config.name}" if config.name else f"the process in {config.pid_file}"
-    lines = (f"{which}, or at once when it ends" if config.immediate else which,)
-    if config.pid_file is None or (unit := find_unit(outlook.instance, outlook.state_dir)) is None:
-        return Description(lines=lines)
-    if (obstacle := unit.refuses_reading(config.pid_file, with_capabilities=True)) is None:
-        return Description(lines=lines)
-    message = (
-        f"this check will fail under kubevip's unit, where {obstacle.reason}: use `name`, or add "
-        f"{' and '.join(obstacle.lines)} to the unit (systemctl edit kubevip)"
-    )
-    problem = Problem(place=Place(file="", path=("pidFile",)), message=message, severity=Severity.WARNING)
-    return Description(lines=lines, problems=(problem,))
+    return Description(lines=(f"{which}, or at once when it ends" if config.immediate else which,))
 
 
 TCP = Provider(

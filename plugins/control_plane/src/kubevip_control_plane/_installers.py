@@ -1,4 +1,4 @@
-"""The folders and files that each installer of Kubernetes keeps on a node of the control plane."""
+"""The paths that each Kubernetes installer uses on a control-plane node."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from attrs import frozen
 
 #: `kubevip client-certificate` writes here in a static Pod, and the check of the API server looks here.
-CLIENT_FOLDER = "/var/lib/kubevip/client"
+CLIENT_DIRECTORY = "/var/lib/kubevip/client"
 
 
 @frozen(kw_only=True)
 class ClientFiles:
-    """The files by which a client logs in, where the API server refuses anonymous requests."""
+    """The files for client authentication, on installers whose API server refuses anonymous requests."""
 
     ca_cert: str
     """The CA that signs the certificates of clients."""
@@ -21,15 +21,15 @@ class ClientFiles:
     """The administrator's certificate. A service of systemd may use it; no Pod mounts it."""
     admin_key: str
     auto_deploy: str
-    """The installer applies every manifest in this folder to the cluster."""
+    """The installer applies every manifest in this directory to the cluster."""
 
 
 @frozen(kw_only=True)
 class Installer:
-    """One way to set up a control plane. Pods mount its files one by one: their folder has the keys of the cluster."""
+    """The paths of one installer. Pods mount its files individually, because their directory holds private keys."""
 
     static_pods: str
-    """The kubelet runs the Pods in this folder without any API."""
+    """The kubelet runs the Pods in this directory, without needing an API server."""
     ca_cert: str
     """The CA of the API server's own certificate."""
     ca_key: str
@@ -65,7 +65,7 @@ INSTALLERS: Mapping[str, Installer] = {
     "k3s": _rancher("k3s"),
     "rke2": _rancher("rke2"),
     "k0s": Installer(
-        static_pods="/etc/k0s/pod-manifests",  # k0s has no such folder: the user names this one to the kubelet
+        static_pods="/etc/k0s/pod-manifests",  # k0s has no default; the user passes this path to the kubelet
         ca_cert="/var/lib/k0s/pki/ca.crt",
         ca_key="/var/lib/k0s/pki/ca.key",
         client=ClientFiles(
@@ -78,5 +78,5 @@ INSTALLERS: Mapping[str, Installer] = {
     ),
 }
 
-#: Talos lets Pods read none of these files, and has no way to write a file for kubevip. It runs a DaemonSet.
+#: On Talos, Pods cannot read these files and users cannot write a file for kubevip, so kubevip runs as a DaemonSet.
 TALOS = "talos"

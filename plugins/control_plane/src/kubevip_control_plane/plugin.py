@@ -28,9 +28,10 @@ async def open_apiserver(config: ApiServerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description:
-    """Describe the request that this node would send, and try its files.
+    """Describe the request that this node would send, and check that its files can be loaded.
 
-    The installer may not have made them yet, so a missing file counts only against an edit of a running node.
+    The installer may not have created the files yet, so a missing file is an error only when a running daemon validates
+    an edit.
     """
     from kubevip_control_plane._check.apiserver import url_of
 

@@ -50,7 +50,9 @@ class CommandAnnouncer:
     """Runs `before` for the first address of a group that comes, and `after` when the last one has gone."""
 
     def __init__(self, config: AnnouncerConfig, host: Host) -> None:
-        self._config, self._host, self._limiter = config, host, CapacityLimiter(MOST_RUNNING)
+        self._config = config
+        self._host = host
+        self._limiter = CapacityLimiter(MOST_RUNNING)
         self._groups: defaultdict[str, _Group] = defaultdict(_Group)
         for name, is_up in (host.handed_over or Handover()).state.items():
             self._groups[name] = _Group(outcome="" if is_up else None, needs_after=bool(is_up))

@@ -44,10 +44,12 @@ _CAP_NET_RAW = 1 << 13
 _DENIALS = tuple(map(os.strerror, (errno.EACCES, errno.EPERM, errno.EROFS)))
 
 #: The output is read at this interval, one pipe's worth at most, so a command that floods it only slows itself down.
-POLL_SECONDS, PIPE_BYTES = 0.02, 65536
+POLL_SECONDS = 0.02
+PIPE_BYTES = 65536
 
 #: So much of the end of the output is searched for the cause of a failure, and so much of its last line is shown.
-KEPT_BYTES, LINE_CHARACTERS = 4096, 200
+KEPT_BYTES = 4096
+LINE_CHARACTERS = 200
 
 #: How long a killed command is waited for. A command that hangs in the kernel is left behind.
 KILL_SECONDS = 1.0
@@ -57,7 +59,8 @@ class CommandCheck:
     """Passes while a command exits with status 0."""
 
     def __init__(self, config: CheckConfig, host: Host) -> None:
-        self._words, self._environment = config.command, make_environment(host, config.environment)
+        self._words = config.command
+        self._environment = make_environment(host, config.environment)
         self._is_privileged = config.privileged
 
     async def probe(self, target: Target) -> CheckResult:
@@ -145,7 +148,8 @@ async def _wait(process: subprocess.Popen[bytes]) -> str:
     """Return the end of the output when the process has ended, even if a child of it keeps the pipe open."""
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
-    output, has_ended = b"", False
+    output = b""
+    has_ended = False
     while not has_ended:
         await sleep(POLL_SECONDS)
         has_ended = process.poll() is not None

@@ -34,9 +34,11 @@ class Hooks:
     """The commands of one observer."""
 
     def __init__(self, config: HookConfig, host: Host) -> None:
-        self._config, self._host = config, host
+        self._config = config
+        self._host = host
         self._late: TaskGroup | None = None
-        self._room, self._running = Semaphore(MOST_LATE), set[CancelScope]()
+        self._room = Semaphore(MOST_LATE)
+        self._running = set[CancelScope]()
         self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script got
 
     @asynccontextmanager
@@ -85,7 +87,8 @@ class Hooks:
         config = self._config
         if config.when_late == "kill" or self._late is None:
             return await run_command(words, environment, config.timeout, is_privileged=config.privileged)
-        ended, failures = Event(), list[CommandError]()
+        ended = Event()
+        failures = list[CommandError]()
         scope = CancelScope(shield=True)  # the command for a stop begins when all else is cancelled
 
         async def run_to_its_end() -> None:
@@ -111,7 +114,8 @@ class Hooks:
         return None
 
     def _commands_for(self, change: Change) -> Iterator[Words]:
-        config, state = self._config, keepalived_state(change)
+        config = self._config
+        state = keepalived_state(change)
         is_new_state = state is not None and state != self._states.get(change.group)
         for name in (change.event, state) if is_new_state else (change.event,):
             if words := config.commands.get(f"on{str(name).title()}"):

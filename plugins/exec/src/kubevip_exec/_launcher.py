@@ -23,7 +23,8 @@ def drop_capabilities(kept: int) -> None:
     """
     if sys.platform == "linux":
         libc = ctypes.CDLL(None, use_errno=True)
-        header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+        header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
+        sets = (ctypes.c_uint32 * 6)()
         has_failed = libc.capget(header, sets)
         sets = (ctypes.c_uint32 * 6)(*(mask & kept for mask in sets[:3]))  # effective, permitted, inheritable; twice
         if (

@@ -29,7 +29,8 @@ SCRIPT_BYTES = 65536  # more of a script is not read
 _SHELL = re.compile(r"(ba|da|a|k|z)?sh")
 _SHEBANG_OF_SHELL = re.compile(rf"#!.*\b{_SHELL.pattern}\b")
 _PING = re.compile(r"\b(ping[46]?|fping6?|arping)\b")
-_ASSIGNMENT, _VARIABLE = re.compile(r"([A-Za-z_]\w*)=(.*)"), re.compile(r"\$\{?([A-Za-z_]\w*)\}?")
+_ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)")
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?")
 #: Words that stand before a command.
 _KEYWORDS = ("if", "elif", "then", "else", "while", "until", "do", "!", "{")
 _PREFIXES = (*_KEYWORDS, "exec", "command", "env", "export", "nohup", "nice", "time", "timeout")
@@ -64,7 +65,8 @@ def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: U
     :param unit: the unit that the daemon runs under; None: there is none.
     """
     for simple in _list_commands(words, environment):
-        name, arguments = Path(simple.words[0]).name if simple.words else "", simple.words[1:]
+        name = Path(simple.words[0]).name if simple.words else ""
+        arguments = simple.words[1:]
         program = shutil.which(simple.words[0], path=environment.get("PATH", PATH)) if simple.words else None
         is_known = name in _PRIVILEGED and (not _PRIVILEGED[name] or {*arguments} & {*_PRIVILEGED[name]})
         if is_known or (program and os.stat(program).st_mode & stat.S_ISUID and not _PING.fullmatch(name)):
@@ -105,13 +107,16 @@ def _parse(script: str, variables: dict[str, str]) -> Iterator[_Simple]:
     for line in script.replace("\\\n", " ").splitlines():
         lexer = shlex.shlex(line.replace("`", ";"), posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
-        words, outputs, before = list[str](), list[str](), ""
+        words = list[str]()
+        outputs = list[str]()
+        before = ""
         with suppress(ValueError):  # a quote that goes on in the next line
             for token in (*lexer, ";"):
                 word = _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), token)
                 if token and not token.strip("();|&"):
                     yield from _strip_prefixes(words, outputs, variables)
-                    words, outputs = [], []
+                    words = []
+                    outputs = []
                 elif token.strip("<>&|"):
                     (outputs if before.strip("&|") in (">", ">>") else words).append(word)
                 before = token

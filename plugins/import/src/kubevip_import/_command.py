@@ -1,4 +1,4 @@
-"""Runs `kubevip import`: hands each file to the reader of its format, prints the result, and sums it up."""
+"""Runs `kubevip import`: passes each file to the reader for its format, and prints the result and a summary."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from attrs import evolve
 from kubevip import Kind, Severity
 from kubevip.cli import Options, installed_providers, survey
 from kubevip.errors import ConfigError
-from kubevip_import._draft import Draft, Fate
+from kubevip_import._draft import Draft, RemarkKind
 from kubevip_import._files import file_error, read_file
 from kubevip_import._haproxy.format import HAPROXY
 from kubevip_import._keepalived.format import KEEPALIVED
@@ -55,7 +55,7 @@ def run_import(arguments: Sequence[str]) -> int:
     lines += [] if has_plugins else ["this machine lacks extras that the result needs; run `kubevip check` on a node"]
     sys.stdout.flush()
     sys.stderr.writelines(f"{line}\n" for line in lines)
-    return int(bool(errors) or any(remark.fate is Fate.LOST for remark in draft.remarks))
+    return int(bool(errors) or any(remark.kind is RemarkKind.LOST for remark in draft.remarks))
 
 
 def convert(files: Sequence[File]) -> Draft:
@@ -92,9 +92,9 @@ def _are_plugins_installed(draft: Draft) -> bool:
 
 
 def _check(text: str) -> tuple[list[str], list[str]]:
-    """Return the errors that `kubevip check` finds in a configuration, and apart those that are about this machine."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "config.yaml")
+    """Return the errors of `kubevip check` as two lists: those on any machine, and those only on this machine."""
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "config.yaml")
         path.write_text(text, encoding="utf-8")
         try:
             result = survey(Options(config=path), is_about_file=True)
@@ -108,7 +108,7 @@ def _check(text: str) -> tuple[list[str], list[str]]:
 
 
 def _list_problems_elsewhere(result: Survey) -> set[str]:
-    """Return the errors that proxies and elections find on any machine. Other providers judge only the machine."""
+    """Return the errors that proxies and elections report on any machine. Other providers only check this machine."""
     messages: set[str] = set()
     for answer in result.answers:
         describe = answer.instance.provider.describe

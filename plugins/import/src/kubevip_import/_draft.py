@@ -1,4 +1,4 @@
-"""The configuration that is being put together, the remarks on lines that were not kept, and values of both formats."""
+"""The configuration under construction, the remarks on changed or dropped lines, and helpers for all formats."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ _SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|token) 
 _LONGEST_SHOWN = 160
 
 
-class Fate(enum.Enum):
-    """The fate of a line that was not kept as it is; the value is its heading in the result."""
+class RemarkKind(enum.Enum):
+    """What happened to a line that was not converted exactly. The value is the heading in the output."""
 
     LOST = "LOST: these lines decide who holds, who may enter, where traffic goes or what a script is told."
     CHANGED = "CHANGED: these lines are kept in another form."
@@ -37,7 +37,7 @@ class Fate(enum.Enum):
 class Remark:
     """The reason why a line was not kept as it is. `text` is the line, without secrets."""
 
-    fate: Fate
+    kind: RemarkKind
     reason: str
     file: str
     line: int
@@ -46,7 +46,7 @@ class Remark:
 
 @frozen(kw_only=True)
 class Format:
-    """The reader of one foreign format. `convert` gets all files that `recognizes` accepted, and adds to the draft."""
+    """The reader of one foreign format. `convert` adds all files that `recognizes` accepted to the draft."""
 
     name: str
     recognizes: Callable[[str], bool]
@@ -55,9 +55,10 @@ class Format:
 
 @define
 class Draft:
-    """A native configuration: `sections[TOP-LEVEL KEY][NAME]`, also for keys that are lists in the file.
+    """A native configuration under construction.
 
-    `formats` names the formats of all `files`. `advice` has sentences for the top of the result.
+    `sections[TOP-LEVEL KEY][NAME]` holds each item, even for keys that are lists in YAML. `formats` names the formats
+    of all `files`. `advice` holds sentences for the comment at the top of the output.
     """
 
     formats: frozenset[str] = frozenset()
@@ -67,45 +68,46 @@ class Draft:
     advice: list[str] = field(factory=list[str])
     _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
 
-    def remark(self, fate: Fate, statement: Statement, reason: str) -> None:
+    def remark(self, kind: RemarkKind, statement: Statement, reason: str) -> None:
         """Record why one line is not kept as it is."""
         statement.is_handled = True
         text = " ".join(
             json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.written or statement.words
         )
         text = _SECRET.sub(r"\1 ...", text[:_LONGEST_SHOWN])
-        self.remarks.append(Remark(fate=fate, reason=reason, file=statement.file, line=statement.line, text=text))
+        self.remarks.append(Remark(kind=kind, reason=reason, file=statement.file, line=statement.line, text=text))
 
-    def drop(self, fate: Fate, block: Statement, reason: str) -> None:
+    def drop(self, kind: RemarkKind, block: Statement, reason: str) -> None:
         """Record why a line and all lines of its block are not kept."""
         for statement in block.walk():
-            self.remark(fate, statement, reason)
+            self.remark(kind, statement, reason)
 
     def lose(self, block: Statement, reason: str) -> None:
-        """Drop lines whose loss clients, backends or scripts would notice."""
-        self.drop(Fate.LOST, block, reason)
+        """Drop a line and its block, and mark them as lost, because clients, backends or scripts would notice."""
+        self.drop(RemarkKind.LOST, block, reason)
 
     def drop_the_rest(self, block: Statement, harmless: Mapping[str, Sequence[str]]) -> None:
-        """Remark on every line inside a block that no reader has handled.
+        """Add a remark for every line inside a block that no reader has handled.
 
-        :param harmless: the first words of the lines that are left out, by the reason. All other lines are lost.
+        :param harmless: maps each reason to the first words of lines that can safely be left out. All other lines are
+            marked as lost.
         """
         for statement in block.children:
             if statement.is_handled:
                 self.drop_the_rest(statement, harmless)
             elif reason := next((why for why, phrases in harmless.items() if statement.begins(*phrases)), ""):
-                self.drop(Fate.LEFT_OUT, statement, reason)
+                self.drop(RemarkKind.LEFT_OUT, statement, reason)
             else:
                 self.lose(statement, "kubevip has nothing like it, or does not know the word")
 
     def read_number(self, statement: Statement | None, low: float, high: float, *, at: int = -1) -> float | None:
-        """Return a word of a line as a number; None without the line, or for a bad number, which is remarked on."""
+        """Return a word of a line as a number; None if the line is missing, or with a remark if the word is invalid."""
         if statement is None:
             return None
         text = statement.word(at % len(statement.words))
         if re.fullmatch(r"[-+]?[0-9]{1,9}(\.[0-9]{1,9})?", text) and low <= float(text) <= high:
             return float(text)
-        self.remark(Fate.LOST, statement, f"expected a number from {low:.0f} to {high:.0f}")
+        self.remark(RemarkKind.LOST, statement, f"expected a number from {low:.0f} to {high:.0f}")
         return None
 
     def read_integer(self, statement: Statement | None, low: int, high: int, *, at: int = -1) -> int | None:
@@ -125,18 +127,18 @@ class Draft:
 
     def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
         """Add a load balancer, unless an earlier one listens there."""
-        places = balancer["bindTo"]
-        wanted = {places} if isinstance(places, str) else set[str](places)
+        bind_to = balancer["bindTo"]
+        wanted = {bind_to} if isinstance(bind_to, str) else set[str](bind_to)
         taken = self._ports.setdefault((balancer["type"] == "udp", balancer["port"]), set())
         if any(self._overlap(one, other) for one in wanted for other in taken):
-            self.remark(Fate.LOST, origin, f"another load balancer has port {balancer['port']} there")
+            self.remark(RemarkKind.LOST, origin, f"another load balancer has port {balancer['port']} there")
             return
         taken |= wanted
         self.sections["loadBalancers"][make_name(name, self.sections["loadBalancers"])] = balancer
 
 
 def make_name(text: str, taken: Container[str] = ()) -> str:
-    """Return a name that kubevip accepts, is not taken, and is as near to a text as possible."""
+    """Return a valid name that is not in `taken` and resembles `text` as closely as possible."""
     name = base = re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("._-")[:56] or "unnamed"
     number = 1
     while name in taken or name == "all":
@@ -145,7 +147,7 @@ def make_name(text: str, taken: Container[str] = ()) -> str:
 
 
 def parse_address(text: str) -> IPAddress | None:
-    """Return the IP address that a text is, or None."""
+    """Parse an IP address. Return None if `text` is not one."""
     try:
         return ip_address(text.strip("[]"))
     except ValueError:
@@ -153,14 +155,14 @@ def parse_address(text: str) -> IPAddress | None:
 
 
 def write_duration(seconds: float) -> str:
-    """Write a time as kubevip reads it."""
+    """Format seconds as a duration in kubevip's syntax."""
     if seconds and seconds % 3600 == 0:
         return f"{seconds / 3600:.0f}h"
     return f"{seconds:.0f}s" if seconds % 1 == 0 else f"{max(seconds * 1000, 1):.0f}ms"
 
 
-def write_pace(interval: float, timeout: float | None, *, rise: int, fall: int) -> Section:
-    """Return the keys that all health checks share, within kubevip's limits; no timeout means the interval."""
+def write_check_timing(interval: float, timeout: float | None, *, rise: int, fall: int) -> Section:
+    """Return the timing keys of a health check, within kubevip's limits. The timeout defaults to the interval."""
     interval = min(max(interval, 0.1), 3600)
     timeout = min(max(timeout or interval, 0.01), 3600)
     return {"interval": write_duration(interval), "timeout": write_duration(timeout), "rise": rise, "fall": fall}

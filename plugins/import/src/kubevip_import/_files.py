@@ -1,4 +1,4 @@
-"""Reads a file as people save it: in UTF-8, UTF-16 or Latin-1, with any line ends and typographic quotes."""
+"""Reads an input file, and accepts UTF-8, UTF-16 or Latin-1, any line endings, and typographic quotes."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import yaml
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 _NAMESPACE = "metallb-system"
 #: Helm's values have the configuration at `configInline`; a release of Flux has the values at `spec.values`.
 _PATHS = (("data", "config"), ("configInline",), ("values", "configInline"), ("spec", "values", "configInline"), ())
-#: With more values a text refers to itself, or repeats aliases without measure.
-_MOST_VALUES = 100_000
+#: A document with more values than this is recursive, or expands its aliases excessively.
+_MAX_VALUES = 100_000
 
 
 def is_metallb(text: str) -> bool:
@@ -68,6 +68,9 @@ def _at(value: Any, *path: str) -> Any:  # Any: YAML
 def _check_size(config: Any) -> None:
     values = [config]
     for value in values:  # it grows meanwhile
-        values += value.values() if hasattr(value, "values") else value if type(value) is list else ()
-        if len(values) > _MOST_VALUES:
-            raise ValueError(f"has more than {_MOST_VALUES} values")
+        if hasattr(value, "values"):
+            values += value.values()
+        elif type(value) is list:
+            values += cast("Any", value)
+        if len(values) > _MAX_VALUES:
+            raise ValueError(f"has more than {_MAX_VALUES} values")

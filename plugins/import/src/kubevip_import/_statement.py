@@ -1,4 +1,4 @@
-"""A line of a foreign file, with the lines of its block. Each knows whether a reader has dealt with it."""
+"""One parsed line of a foreign file, with the lines of its block. Each line tracks whether a reader handled it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Statement:
     children: list[Statement] = field(factory=list["Statement"])
     is_handled: bool = False
     written: tuple[str, ...] = ()
-    """The words in the file, where `words` says the same in another way."""
+    """The original words, if the parser translated them into the newer syntax in `words`."""
 
     def word(self, index: int) -> str:
         """Return a word; "" beyond the last."""

@@ -1,4 +1,4 @@
-"""Writes a draft as YAML with its remarks as comments, and sums it up for people."""
+"""Renders a draft as YAML with its remarks as comments, and produces the summary."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import yaml
 from kubevip import Kind
 from kubevip.cli import needs_quotes
 from kubevip.status import printable
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,7 +22,7 @@ _WIDTH = 120
 _KEYS = ("elections", "groups", "virtualIPs", "loadBalancers", "observers")
 _LISTS = {"virtualIPs": "virtual IP", "loadBalancers": "load balancer"}
 _EXTRAS = {"process": "checks"}  # by provider, where the names differ
-_MOST_SUMMED = 10  # reasons for lost lines
+_MAX_SUMMARY_REASONS = 10  # reasons for lost lines
 
 
 class Dumper(yaml.SafeDumper):
@@ -39,7 +39,7 @@ Dumper.add_representer(str, Dumper.represent_text)
 
 
 def write_draft(draft: Draft) -> str:
-    """Return the text of the configuration: lost lines stand above it, the other remarks below."""
+    """Return the configuration as text. Remarks on lost lines come before it, and the other remarks after it."""
     document: dict[str, object] = {"apiVersion": "kubevip/v1"}
     for key in _KEYS:
         if named := draft.sections[key]:
@@ -47,21 +47,23 @@ def write_draft(draft: Draft) -> str:
     body = yaml.dump(document, Dumper=Dumper, sort_keys=False, default_flow_style=None, width=_WIDTH)
     top = [f"Converted from {', '.join(draft.files)}.", *_list_extras(draft), *draft.advice]
     above = [line for sentence in top for line in textwrap.wrap(sentence, _WIDTH - 2)]
-    above += _list_remarks(draft, Fate.LOST)
-    below = [*_list_remarks(draft, Fate.CHANGED), *_list_remarks(draft, Fate.LEFT_OUT)]
+    above += _list_remarks(draft, RemarkKind.LOST)
+    below = [*_list_remarks(draft, RemarkKind.CHANGED), *_list_remarks(draft, RemarkKind.LEFT_OUT)]
     return _comment(above) + body + _comment(below)
 
 
 def summarize(draft: Draft) -> list[str]:
     """Return the summary: the numbers of converted items, and the lost lines."""
     counts = [_count(len(draft.sections[key]), noun) for key, noun in {"groups": "group", **_LISTS}.items()]
-    lost, changed, left_out = (len({(it.file, it.line) for it in draft.remarks if it.fate is fate}) for fate in Fate)
+    lost, changed, left_out = (
+        len({(it.file, it.line) for it in draft.remarks if it.kind is kind}) for kind in RemarkKind
+    )
     lines = [
         f"converted: {', '.join(counts)}. {_count(lost, 'line')} lost, {changed} changed, {left_out} left out; "
         "the comments name each"
     ]
-    reasons = list(_by_reason(draft, Fate.LOST).items())
-    lines += [f"lost: {it[0].file}:{it[0].line}: {it[0].text}: {why}" for why, it in reasons[:_MOST_SUMMED]]
+    reasons = list(_by_reason(draft, RemarkKind.LOST).items())
+    lines += [f"lost: {it[0].file}:{it[0].line}: {it[0].text}: {why}" for why, it in reasons[:_MAX_SUMMARY_REASONS]]
     return [printable(line) for line in (*lines, *draft.advice)]
 
 
@@ -83,17 +85,17 @@ def _list_extras(draft: Draft) -> list[str]:
     return [f"It needs kubevip[{','.join(sorted(extras))}]."] if extras else []
 
 
-def _list_remarks(draft: Draft, fate: Fate) -> Iterator[str]:
-    for number, (reason, remarks) in enumerate(_by_reason(draft, fate).items()):
-        yield from ("", fate.value) if number == 0 else ()
+def _list_remarks(draft: Draft, kind: RemarkKind) -> Iterator[str]:
+    for number, (reason, remarks) in enumerate(_by_reason(draft, kind).items()):
+        yield from ("", kind.value) if number == 0 else ()
         yield from textwrap.wrap(f"- {reason}", _WIDTH - 2, subsequent_indent="  ")
         yield from (f"    {it.file}:{it.line}: {it.text}" for it in remarks)
 
 
-def _by_reason(draft: Draft, fate: Fate) -> dict[str, list[Remark]]:
+def _by_reason(draft: Draft, kind: RemarkKind) -> dict[str, list[Remark]]:
     found = defaultdict[str, list["Remark"]](list)
     for remark in sorted(dict.fromkeys(draft.remarks), key=lambda it: (it.file, it.line)):
-        if remark.fate is fate:
+        if remark.kind is kind:
             found[remark.reason].append(remark)
     return found
 

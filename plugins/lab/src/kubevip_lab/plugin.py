@@ -32,16 +32,16 @@ INTRODUCTIONS = {
     "demo": "Machines in network namespaces share one virtual IP address, and a client asks for it all the time."
     "\nThe machine that holds the address is stopped, killed, frozen and cut off. This takes about half a minute.",
     "failover": "The machine that holds the address is hit by a fault, again and again; a client measures the outages.",
-    "connections": "Clients keep connections open while the holder is hit. None should hang; direct return loses none.",
+    "connections": "Clients keep connections open while the holder is hit. No client should hang.",
     "many": "Three machines hold many addresses. A client measures how fast they move when their machine is lost.",
     "chaos": "Random faults and random maintenance hit the machines, in rounds. No address may ever be held by two"
     "\nmachines, and after each round every address and every load balancer has to answer.",
     "idle": "Machines are left alone, to measure what kubevip costs while nothing happens.",
-    "load": "All processors are kept busy. No machine should lose an address.",
+    "load": "All CPUs are kept busy. No machine should lose an address.",
     "soak": "An address moves again and again. No process should grow, and no page be wrong.",
     "up": "Machines in network namespaces run until you leave the shell.",
 }
-"""The text that a person reads first, by subcommand."""
+"""The introduction that each subcommand prints first."""
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -62,7 +62,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     failover.add_argument("--against", choices=PEER_NAMES, help="measure this product as well")
     failover.add_argument(
-        "--interval", type=_seconds, default=0.001, metavar="TIME", help="ask so often; default and least: 1ms"
+        "--interval",
+        type=_seconds,
+        default=0.001,
+        metavar="TIME",
+        help="time between two probes; default and minimum: 1ms",
     )
     failover.add_argument(
         "--keep-open", type=_count(0, 10_000), default=0, metavar="N", help="open N connections before each fault"
@@ -72,7 +76,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=_seconds,
         default=0.5,
         metavar="TIME",
-        help="repair the damage so long after another node took over; default: 500ms",
+        help="repair the fault this long after the failover; default: 500ms",
     )
 
     connections = commands.add_parser("connections", help="count the open connections that go on, end or hang")
@@ -110,7 +114,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=_count(0, 86_400),
         default=0,
         metavar="N",
-        help="instead of the default faults: for N seconds change the files, read the status, keep all processors busy",
+        help="instead of the default faults: for N seconds change the files, read the status, keep all CPUs busy",
     )
     many.add_argument(
         "--election",
@@ -119,7 +123,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="k8s: the addresses are Services, each with a listener, held by one Lease; default: raft",
     )
     many.add_argument(
-        "--against", choices=("keepalived",), help="measure this product as well, with an advert every 0.1 s"
+        "--against", choices=("keepalived",), help="measure this product as well, with an advertisement every 0.1 s"
     )
 
     chaos = commands.add_parser(
@@ -141,17 +145,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="`kubevip` of another installation: the nodes begin with it, are upgraded to this one, and rolled back",
     )
     chaos.add_argument(
-        "--interval", type=_seconds, default=0.002, metavar="TIME", help="look for two holders so often; default: 2ms"
+        "--interval",
+        type=_seconds,
+        default=0.002,
+        metavar="TIME",
+        help="time between two probes for split brain; default: 2ms",
     )
     chaos.add_argument("--vips", type=_count(1, 9), default=3, metavar="N", help="virtual IP addresses; default: 3")
     chaos.add_argument(
         "--picture",
         default="kubevip-chaos.svg",
         metavar="FILE",
-        help="draw here who held each address when; default: kubevip-chaos.svg",
+        help="the SVG file that shows which node held each address when; default: kubevip-chaos.svg",
     )
 
-    idle = commands.add_parser("idle", help="measure processor time and memory while nothing happens")
+    idle = commands.add_parser("idle", help="measure CPU time and memory while nothing happens")
     idle.add_argument(
         "--services",
         type=_count(0, 10_000),
@@ -159,11 +167,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="also serve N Kubernetes Services; needs --election k8s",
     )
-    load = commands.add_parser("load", help="keep all processors busy; count elections and addresses that were lost")
+    load = commands.add_parser("load", help="keep all CPUs busy; count elections and addresses that were lost")
 
     soak = commands.add_parser("soak", help="move an address every few seconds for an hour; fail if anything grows")
     soak.add_argument("--minutes", type=_count(1, 10_000), default=60, metavar="N", help="default: 60")
-    soak.add_argument("--every", type=_seconds, default=10.0, metavar="TIME", help="move it so often; default: 10s")
+    soak.add_argument(
+        "--every", type=_seconds, default=10.0, metavar="TIME", help="time between two moves; default: 10s"
+    )
 
     up = commands.add_parser("up", help="open a shell on a host of the lab, which runs until you leave it")
     up.add_argument("--host", default="client", metavar="NAME", help="n1.., b1.., client or watch; default: client")
@@ -177,7 +187,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--seconds", type=_count(1, 86_400), default=seconds, metavar="N", help=f"default: {seconds}"
         )
-    for command, least, nodes in (
+    for command, minimum, nodes in (
         (failover, 1, 3),
         (connections, 3, 3),
         (many, 2, 3),
@@ -187,7 +197,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         (soak, 2, 3),
         (up, 1, 3),
     ):
-        command.add_argument("--nodes", type=_count(least, 9), default=nodes, metavar="N", help=f"default: {nodes}")
+        command.add_argument("--nodes", type=_count(minimum, 9), default=nodes, metavar="N", help=f"default: {nodes}")
     for command, seconds, what in (
         (failover, 15, "another node took over"),
         (connections, 15, "another node took over"),
@@ -206,7 +216,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         )
     for command in (failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
-            "--timing", choices=TIMINGS, default="default", help="of raft, for nodes with files of the native format"
+            "--timing", choices=TIMINGS, default="default", help="raft's timing profile; needs the native format"
         )
     for command in (failover, chaos, idle, up):
         command.add_argument(
@@ -225,7 +235,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--format",
             choices=("original", "native"),
-            help="of the nodes' configuration files; default: original, or native if --timing or --election needs it",
+            help="format of the nodes' configuration; default: original, or native if --timing or --election needs it",
         )
     for command in (connections, many, chaos, soak):
         command.set_defaults(format="native")
@@ -238,21 +248,22 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--insecure",
             action="store_true",
-            help="let the nodes speak plain TCP; default: TLS with keys made for this run",
+            help="let the nodes speak plain TCP; default: TLS with certificates made for this run",
         )
     for command in (demo, failover, connections, many, chaos, idle, load, soak):
-        command.add_argument("--logs", metavar="DIR", help="copy the nodes' logs to this folder")
+        command.add_argument("--logs", metavar="DIR", help="copy the nodes' logs to this directory")
         command.add_argument(
             "--json", action="store_true", help="print the figures as one JSON object and nothing else"
         )
 
 
 def run(args: argparse.Namespace, client: Client) -> int:
-    """Carry out a subcommand; returns the exit status.
+    """Run a subcommand, and return its exit status.
 
-    :raises NotPermittedError: when the machine refuses the lab what it needs.
+    :raises NotPermittedError: the machine refuses something that the lab needs.
     """
-    election, timing = getattr(args, "election", "raft"), getattr(args, "timing", "default")
+    election = getattr(args, "election", "raft")
+    timing = getattr(args, "timing", "default")
     if election != "raft":
         if args.format == "original":
             raise KubevipError(f"--election {election} needs --format native: the original format has no key for it")
@@ -317,10 +328,10 @@ def _program(text: str) -> str:
     return os.path.abspath(found)
 
 
-def _count(least: int, most: int) -> type[int]:
+def _count(minimum: int, maximum: int) -> type[int]:
     def parse(text: str) -> int:
-        if not text.isdigit() or not least <= int(text) <= most:
-            raise argparse.ArgumentTypeError(f"expected a number {least}-{most}, got {text!r}")
+        if not text.isdigit() or not minimum <= int(text) <= maximum:
+            raise argparse.ArgumentTypeError(f"expected a number {minimum}-{maximum}, got {text!r}")
         return int(text)
 
     return parse  # type: ignore[return-value]  # argparse wants any callable

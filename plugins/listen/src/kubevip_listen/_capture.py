@@ -17,11 +17,22 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_listen._frames import Frame
 
-_AF_PACKET, _EVERY_PROTOCOL, _ETHERNET = 17, 3, 1
-_SOL_PACKET, _ADD_MEMBERSHIP, _ALL_MULTICAST, _ATTACH_FILTER = 263, 1, 2, 26  # packet(7), socket(7)
-_ASK_EVERY_SECONDS, _LONGEST_BYTES = 1.0, 65535
+_AF_PACKET = 17
+_EVERY_PROTOCOL = 3
+_ETHERNET = 1
+# packet(7), socket(7)
+_SOL_PACKET = 263
+_ADD_MEMBERSHIP = 1
+_ALL_MULTICAST = 2
+_ATTACH_FILTER = 26
+_ASK_EVERY_SECONDS = 1.0
+_LONGEST_BYTES = 65535
 
-_WORD, _HALF, _BYTE, _IF_EQUAL, _RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
+_WORD = 0x20
+_HALF = 0x28
+_BYTE = 0x30
+_IF_EQUAL = 0x15
+_RETURN = 0x06
 #: Classic BPF: an operation, how many to skip if its test holds and if not, and its operand.
 _FILTER = (
     (_WORD, 0, 0, 0xFFFFF030),  # whether the frame has a VLAN tag: that is another segment
@@ -64,7 +75,8 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
             membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
             receiver.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
             probes = [make_probe(device, hardware_address.hex(":"), address) for address in ask]
-            ask_at, end = time.monotonic(), time.monotonic() + seconds
+            ask_at = time.monotonic()
+            end = time.monotonic() + seconds
             while (now := time.monotonic()) < end:
                 if now >= ask_at:
                     ask_at = now + _ASK_EVERY_SECONDS

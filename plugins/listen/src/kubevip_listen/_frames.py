@@ -34,7 +34,9 @@ _inet6: Any = scapy.layers.inet6
 _vrrp: Any = scapy.layers.vrrp
 _utils: Any = scapy.utils
 
-_ARP_REPLY, _ETHERNET, _BROADCAST = 2, 1, "ff:ff:ff:ff:ff:ff"
+_ARP_REPLY = 2
+_ETHERNET = 1
+_BROADCAST = "ff:ff:ff:ff:ff:ff"
 
 logging.getLogger("scapy").setLevel(logging.ERROR)  # it warns of every odd frame
 
@@ -48,7 +50,8 @@ def dissect(data: bytes, time: float) -> Frame:
 
 def read_frame(frame: Frame) -> Claim | Advert | None:
     """Return the claim or advert in a frame; None for any other frame, and for a broken one."""
-    time, sender = float(frame.time), frame.fields.get("src", "")
+    time = float(frame.time)
+    sender = frame.fields.get("src", "")
     sender = sender[:6].hex(":") if isinstance(sender, bytes) else sender  # bytes: captured on the device "any"
     try:
         if arp := frame.getlayer(_l2.ARP):
@@ -111,7 +114,8 @@ def make_probe(device: str, hardware_address: str, address: IPAddress) -> bytes:
         frame /= _l2.ARP(hwsrc=hardware_address, psrc=source, pdst=str(address))
     else:
         own = sorted((it for it, _, name in _arch.in6_getifaddr() if name == device), reverse=True)  # fe80:: first
-        source, tail = next(iter(own), "::"), address.packed[-3:]
+        source = next(iter(own), "::")
+        tail = address.packed[-3:]
         group = ip_address(ip_address("ff02::1:ff00:0").packed[:-3] + tail)  # RFC 4291 2.7.1
         frame = _l2.Ether(src=hardware_address, dst=f"33:33:ff:{tail.hex(':')}") / _inet6.IPv6(
             src=source, dst=str(group)

@@ -15,7 +15,9 @@ Verb = Literal["asks", "answers", "announces"]
 _RIVALRY_SECONDS = 3.0
 #: Two answers belong to one probe only if they are so close together.
 _ANSWERS_SECONDS = 0.5
-MOST_ADDRESSES, _MOST_CLAIMANTS, MOST_ROUTERS = 65_536, 8, 1024
+MOST_ADDRESSES = 65_536
+_MOST_CLAIMANTS = 8
+MOST_ROUTERS = 1024
 
 
 @frozen(kw_only=True)
@@ -151,7 +153,8 @@ class Segment:
         if is_resumed or not router.adverts or str(advert) != str(router.advert):
             yield str(advert)
         router.since = advert.time if is_resumed else router.since
-        router.advert, router.adverts = advert, router.adverts + 1
+        router.advert = advert
+        router.adverts = router.adverts + 1
         for other in self.routers.values():
             rival = other.advert
             is_same = rival.router_id == advert.router_id and (":" in rival.source) == (":" in advert.source)
@@ -161,7 +164,8 @@ class Segment:
             together = min(rival.time, advert.time) - max(other.since, router.since)
             if advert.priority and _is_advertising(rival, advert.time) and together >= 1.5 * advert.interval_seconds:
                 first, second = sorted((rival, advert), key=lambda it: it.source)
-                subject, machines = f"VRRP router {first.router_id}", (first.source, second.source)
+                subject = f"VRRP router {first.router_id}"
+                machines = (first.source, second.source)
                 differing = tuple(first.find_differences(second))
                 yield from self._add_conflict(Conflict(subject=subject, machines=machines, differing=differing))
 

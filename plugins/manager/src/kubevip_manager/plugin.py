@@ -33,7 +33,7 @@ def run_manager(args: argparse.Namespace, client: Client) -> int:
 
 @asynccontextmanager
 async def open_source(config: ManagerConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Open a connection to the API; nothing is asked of it before the source runs. Its labels go when it is left."""
+    """Create the source and its API client, without sending a request yet. Remove the Node's labels on exit."""
     from kubevip_k8s import open_api
     from kubevip_manager._node.source import ManagerSource
 

@@ -130,7 +130,8 @@ class _Scrape:
     """
 
     def __init__(self, metrics: Metrics, status: Mapping[str, object]) -> None:
-        self._metrics, self._status = metrics, status
+        self._metrics = metrics
+        self._status = status
 
     def collect(self) -> Iterator[Metric]:
         written = 0
@@ -146,7 +147,8 @@ class Pages:
     """Answers by path; `await status()` returns the JSON status."""
 
     def __init__(self, metrics: Metrics, status: Callable[[], Awaitable[Mapping[str, object]]]) -> None:
-        self._metrics, self._status = metrics, status
+        self._metrics = metrics
+        self._status = status
         self._scrapes = CapacityLimiter(1)  # however many clients there are, one thread works for them
 
     async def answer(self, request: Request) -> Answer:

@@ -45,7 +45,9 @@ class Starboard:
         pools: PoolMaps | None = None,
         ranges: Ranges | None = None,
     ) -> None:
-        self._backend, self._machine, self._pools = backend, machine, pools
+        self._backend = backend
+        self._machine = machine
+        self._pools = pools
         self._ranges: Latest[Ranges | None] = Latest(ranges if pools is None else None)
         self._choose = without_own if pools is None else held_in
         self._limiter = CapacityLimiter(1)  # a backend is used by one thread at a time
@@ -66,10 +68,12 @@ class Starboard:
                 ranges = await self._ranges.wait_until(lambda ranges: ranges is not None)
                 if (began := current_time()) >= read_at or ranges is not read:
                     wanted = await to_thread.run_sync(self._read_wanted, ranges, limiter=self._limiter)
-                    read, read_at = ranges, began + max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
+                    read = ranges
+                    read_at = began + max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
                 if wanted != self._kept or current_time() >= check_at:
                     await self._keep(wanted, report)
-                    self._kept, check_at = wanted, current_time() + self._backend.look_seconds
+                    self._kept = wanted
+                    check_at = current_time() + self._backend.look_seconds
                 with move_on_after(min(read_at, check_at) - current_time()):
                     await self._ranges.wait_for_change(ranges)
 

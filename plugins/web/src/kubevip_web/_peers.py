@@ -70,7 +70,8 @@ class Peers:
         found: dict[str, str] = {}
         for election in status.elections if self._port else ():
             for member in election.members:
-                name, host = member.name, member.address.rpartition(":")[0].strip("[]")
+                name = member.name
+                host = member.address.rpartition(":")[0].strip("[]")
                 if name and name != status.node and len(found) < MOST_PEERS:
                     try:
                         found[name] = f"[{host}]" if ip_address(host).version == 6 else host

@@ -78,11 +78,15 @@ class Site:
         token: Callable[[], str | None],
         port: int,
     ) -> None:
-        self._node, self._status, self._history, self._token = node, status, history, token
+        self._node = node
+        self._status = status
+        self._history = history
+        self._token = token
         self._peers = Peers(port)
         self._look: Look | None = None
         self._looked_around: tuple[Look | None, Sequence[Report]] = None, ()
-        self._looking, self._looking_around = Lock(), Lock()
+        self._looking = Lock()
+        self._looking_around = Lock()
         self._thread = CapacityLimiter(1)  # however many clients there are, one thread works for them
         self._files = {it.name: it.read_bytes() for it in files("kubevip_web").joinpath("_assets").iterdir()}
         #: An address for each content, so that a browser may keep it.
@@ -128,7 +132,8 @@ class Site:
         async with self._looking:
             if self._look is None or current_time() > self._look.until:
                 began = current_time()
-                answer, past = await self._status(), self._history.past()
+                answer = await self._status()
+                past = self._history.past()
                 status = await to_thread.run_sync(read_status, answer, limiter=self._thread)
                 own = await to_thread.run_sync(report_of, status, past, limiter=self._thread)
                 until = began + max(FRESH_SECONDS, (current_time() - began) / SHARE)
@@ -161,7 +166,8 @@ class Site:
     ) -> bytes:
         """Make the page, in a thread, with pauses: a long turn would cost the process its real-time priority."""
         seen = overview(look.status, look.own, others, look.past.led, look.past.takeovers, row_filter)
-        pages, pieces = self._peers.pages(look.status), list[bytes]()
+        pages = self._peers.pages(look.status)
+        pieces = list[bytes]()
         for piece in page(seen, pages, self._assets, can_leave=can_leave):
             pieces.append(piece.encode(errors="replace"))
             sleep(PAUSE_SECONDS)

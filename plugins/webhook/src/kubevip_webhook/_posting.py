@@ -61,7 +61,8 @@ class Webhook:
     """One URL."""
 
     def __init__(self, config: WebhookConfig, host: Host) -> None:
-        self._config, self._host = config, host
+        self._config = config
+        self._host = host
         self._opener: OpenerDirector | None = None
 
     async def deliver(self, change: Change) -> None:
@@ -71,7 +72,8 @@ class Webhook:
         """
         if change.event not in self._config.events:
             return
-        body, problem = json.dumps(describe_change(change, self._host)).encode(), ""
+        body = json.dumps(describe_change(change, self._host)).encode()
+        problem = ""
         for pause in PAUSES_SECONDS:
             await sleep(pause)
             problem = f"no answer within {self._config.timeout:g} s"
@@ -79,7 +81,9 @@ class Webhook:
                 try:
                     status = await to_thread.run_sync(self._post, body, abandon_on_cancel=True)
                 except (OSError, HTTPException) as error:
-                    self._opener, problem = None, _explain(error)  # the next attempt reads the authorities again
+                    # the next attempt reads the authorities again
+                    problem = _explain(error)
+                    self._opener = None
                     continue
                 if 200 <= status <= 299:
                     return

@@ -24,32 +24,32 @@ if TYPE_CHECKING:
 #: An answer to `/readyz` that lists every check of the server is 2 KB.
 LIMIT_BYTES = 16_384
 _FAILED = re.compile(r"^\[-\]([\w./-]{1,64}) ", re.MULTILINE)
-#: So many failed checks are named; the rest is counted.
-_NAMED = 4
+#: The message names at most this many failed checks, and counts the rest.
+_MAX_NAMED = 4
 
 
 class ApiServerCheck:
-    """Passes when `path` answers 200, from a server whose certificate the CA has signed for its name."""
+    """Passes if `path` returns status 200 and the server's certificate is valid for the CA and the server name."""
 
     def __init__(self, config: ApiServerConfig) -> None:
         self._config = config
         self._url = url_of(config)
         self._credentials = Credentials(candidates(config))
-        self._disk = CapacityLimiter(1)  # a disk that stalls costs one thread, however often it is asked
+        self._disk = CapacityLimiter(1)  # a stalled disk blocks at most one thread
 
     async def probe(self, target: Target) -> CheckResult:
         """Send one request. `target` is unused: the configuration names this node's server."""
         try:
-            problem = await self._ask()
+            problem = await self._send_request()
         except CredentialsError as error:
             return CheckResult(is_good=False, reason=str(error))
         except ssl.SSLCertVerificationError as error:
-            return self._bad(f"its certificate is refused: {error.verify_message}")
+            return self._fail(f"its certificate is refused: {error.verify_message}")
         except (OSError, BrokenResourceError, EndOfStream) as error:
-            return self._bad(_why(error))
-        return self._bad(problem) if problem else CheckResult(is_good=True)
+            return self._fail(_describe_error(error))
+        return self._fail(problem) if problem else CheckResult(is_good=True)
 
-    async def _ask(self) -> str:
+    async def _send_request(self) -> str:
         login = await to_thread.run_sync(self._credentials.read, abandon_on_cancel=True, limiter=self._disk)
         async with await connect_tcp(str(self._config.address), self._config.port) as plain:
             stream = await TLSStream.wrap(
@@ -57,7 +57,7 @@ class ApiServerCheck:
             )
             return await ask_server(stream, self._config.path, self._config.server_name, login.token)
 
-    def _bad(self, reason: str) -> CheckResult:
+    def _fail(self, reason: str) -> CheckResult:
         return CheckResult(is_good=False, reason=f"{self._url}: {reason}")
 
 
@@ -68,7 +68,7 @@ def url_of(config: ApiServerConfig) -> str:
 
 
 async def ask_server(stream: ByteStream, path: str, server_name: str, token: str = "") -> str:
-    """Send one request; return "" for status 200, else the problem for people. At most `LIMIT_BYTES` are read."""
+    """Send one request. Return "" for status 200, or else a description of the problem. Reads at most `LIMIT_BYTES`."""
     headers = [("Host", server_name), ("Accept", "*/*"), *([("Authorization", f"Bearer {token}")] if token else [])]
     try:
         reply = await get(stream, path, headers, most_bytes=LIMIT_BYTES, wants_body=lambda status: status != 200)
@@ -81,11 +81,11 @@ async def ask_server(stream: ByteStream, path: str, server_name: str, token: str
 
 def _describe(status: int, body: bytes) -> str:
     if failed := _FAILED.findall(body.decode("utf-8", "replace")):
-        return f"{status}: {list_some(failed, _NAMED)} failed"
+        return f"{status}: {list_some(failed, _MAX_NAMED)} failed"
     return f"{status}: it refuses anonymous requests: set certFile and keyFile" if status in (401, 403) else str(status)
 
 
-def _why(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     cause: BaseException | None = error
     while cause is not None:  # find the error of the kernel or OpenSSL below the library's own
         if isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # Python 3.11.2 raises the second

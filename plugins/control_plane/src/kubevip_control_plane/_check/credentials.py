@@ -1,4 +1,4 @@
-"""Reads the CA and the client certificate for the API server of this node, also when they come late or change."""
+"""Loads the CA and the client certificate for this node's API server, even if they appear late or are renewed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from attrs import field, frozen
 
 from kubevip import CertificateSource, make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
-from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS, Installer
+from kubevip_control_plane._installers import CLIENT_DIRECTORY, INSTALLERS, Installer
 
 _SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
@@ -67,13 +67,13 @@ def _files_of(installer: Installer) -> Iterator[TlsFiles]:
         yield TlsFiles(ca=ca)
         return
     yield TlsFiles(ca=ca, cert=Path(installer.client.admin_cert), key=Path(installer.client.admin_key))
-    yield TlsFiles(ca=ca, cert=Path(CLIENT_FOLDER, "tls.crt"), key=Path(CLIENT_FOLDER, "tls.key"))
+    yield TlsFiles(ca=ca, cert=Path(CLIENT_DIRECTORY, "tls.crt"), key=Path(CLIENT_DIRECTORY, "tls.key"))
 
 
 class Credentials:
-    """A TLS context from the first existing candidate; made again when one of its files has changed.
+    """Builds a TLS context from the first candidate that exists, and rebuilds it when one of its files changes.
 
-    Not for use by two threads at once.
+    This class is not thread-safe.
     """
 
     def __init__(self, files: Sequence[TlsFiles]) -> None:
@@ -92,7 +92,8 @@ class Credentials:
             stats = [path.stat() for path in files.paths]
             made_of = [(path, it.st_ino, it.st_mtime_ns) for path, it in zip(files.paths, stats, strict=True)]
             if self._context is None or made_of != self._made_of:
-                self._context, self._made_of = _make(files), made_of
+                self._context = _make_context(files)
+                self._made_of = made_of
             return Login(context=self._context, token=_read_token(files.token) if files.token is not None else "")
         except OSError as error:  # ssl.SSLError is one, and names no file
             self._context = None
@@ -114,7 +115,7 @@ def _read_token(path: Path) -> str:
     return token
 
 
-def _make(files: TlsFiles) -> ssl.SSLContext:
+def _make_context(files: TlsFiles) -> ssl.SSLContext:
     context = make_tls_context(ca_file=files.ca)
     context.set_alpn_protocols(["http/1.1"])
     if files.cert is not None:
@@ -123,5 +124,5 @@ def _make(files: TlsFiles) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    """Refuse a key that is encrypted, for which OpenSSL would ask on the terminal."""
+    """Return an empty password, so that an encrypted key fails instead of making OpenSSL prompt on the terminal."""
     return ""

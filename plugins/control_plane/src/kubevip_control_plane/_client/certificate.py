@@ -1,4 +1,4 @@
-"""Signs a client certificate without any group, and writes it with its key and a kubeconfig."""
+"""Signs a client certificate that belongs to no Kubernetes group, and writes it with its key and a kubeconfig."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ def sign_certificate(user: str, ca_cert: bytes, ca_key: bytes) -> tuple[bytes, b
     if not isinstance(signer, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
         raise ValueError("expected a key of RSA or ECDSA")
     chain = x509.load_pem_x509_certificates(ca_cert)
-    authority = next((it for it in chain if it.public_key() == signer.public_key()), None)
-    if authority is None:
+    ca = next((it for it in chain if it.public_key() == signer.public_key()), None)
+    if ca is None:
         raise ValueError("the key belongs to none of the certificates")
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, user)]))
-        .issuer_name(authority.subject)
+        .issuer_name(ca.subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(authority.not_valid_before_utc)
-        .not_valid_after(authority.not_valid_after_utc)
+        .not_valid_before(ca.not_valid_before_utc)
+        .not_valid_after(ca.not_valid_after_utc)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
         .sign(signer, SHA256())
@@ -46,8 +46,8 @@ def sign_certificate(user: str, ca_cert: bytes, ca_key: bytes) -> tuple[bytes, b
     return certificate.public_bytes(Encoding.PEM), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def write_login(folder: Path, certificate: bytes, key: bytes, server_ca: str) -> None:
-    """Write tls.crt, tls.key and a kubeconfig for the API server of this node, for root alone.
+def write_login(directory: Path, certificate: bytes, key: bytes, server_ca: str) -> None:
+    """Write tls.crt, tls.key and a kubeconfig for this node's API server, readable only by root.
 
     :raises OSError: a file cannot be written.
     """
@@ -60,7 +60,7 @@ def write_login(folder: Path, certificate: bytes, key: bytes, server_ca: str) ->
         "clusters": [{"name": "kubevip", "cluster": cluster}],
         "users": [{"name": "kubevip", "user": {"client-certificate": "tls.crt", "client-key": "tls.key"}}],
     }
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    save_file(folder / "tls.key", key)
-    save_file(folder / "tls.crt", certificate)
-    save_file(folder / "kubeconfig", json.dumps(kubeconfig).encode())
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    save_file(directory / "tls.key", key)
+    save_file(directory / "tls.crt", certificate)
+    save_file(directory / "kubeconfig", json.dumps(kubeconfig).encode())

@@ -1,7 +1,8 @@
 """`kubevip client-certificate`: the init container of a static Pod on k3s, rke2 and k0s.
 
-Their API servers refuse anonymous requests. This command sees the CA's key and opens no connection; the container that
-speaks to the network gets a certificate that grants next to nothing.
+The API servers of these installers refuse anonymous requests, so kubevip needs a client certificate. Only this command
+sees the CA's private key, and it opens no connection. The main container, which uses the network, gets only a
+certificate with minimal permissions.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import save_file
 from kubevip.errors import KubevipError, how_to_install
-from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS
+from kubevip_control_plane._installers import CLIENT_DIRECTORY, INSTALLERS
 from kubevip_control_plane._manifest.objects import static_pod_rights
 from kubevip_control_plane._manifest.parts import STATIC_POD_USER
 from kubevip_control_plane._manifest.text import render
@@ -27,7 +28,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     names = [name for name, installer in INSTALLERS.items() if installer.client is not None]
     parser.add_argument("--installer", choices=names, required=True, help="the cluster's installer")
     parser.add_argument(
-        "--out", metavar="DIR", default=CLIENT_FOLDER, help=f"the folder to write to (default: {CLIENT_FOLDER})"
+        "--out",
+        metavar="DIR",
+        default=CLIENT_DIRECTORY,
+        help=f"the directory to write to (default: {CLIENT_DIRECTORY})",
     )
     parser.add_argument(
         "--grant",
@@ -37,7 +41,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, client: Client) -> int:
-    """Write the certificate, and the manifest of its rights if it is to have any.
+    """Write the certificate. With `--grant`, also write the RBAC manifest that grants its permissions.
 
     :raises KubevipError: a file cannot be read or written, or the CA cannot sign.
     """

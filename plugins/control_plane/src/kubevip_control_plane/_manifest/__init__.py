@@ -1,1 +1,1 @@
-"""`kubevip manifest`: from its options to the objects that run kubevip in a cluster."""
+"""`kubevip manifest`: turns its options into the Kubernetes objects that run kubevip in a cluster."""

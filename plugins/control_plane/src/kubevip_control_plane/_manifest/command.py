@@ -1,4 +1,4 @@
-"""`kubevip manifest ...`: prints YAML for kubectl, or for the folder of static Pods; asks no server."""
+"""`kubevip manifest ...`: prints YAML for kubectl or for the static Pod directory. It contacts no server."""
 
 from __future__ import annotations
 
@@ -40,17 +40,18 @@ _PURPOSES: Mapping[str, str] = {
     "pod": "print a static Pod for the nodes of the control plane; it starts without an API server",
     "daemonset": "print a DaemonSet for the nodes of the control plane; with --services for Services, on all nodes",
     "deployment": "print a Deployment that holds the addresses in the ConfigMap of one namespace",
-    "rbac": "print a service account with the rights that kubevip needs, for one that runs outside of the cluster",
+    "rbac": "print a service account with the permissions for a kubevip that runs outside the cluster",
 }
 
 #: The default election of each kind of manifest.
-_WAYS: Mapping[str, ElectionKind] = {
+_DEFAULT_ELECTIONS: Mapping[str, ElectionKind] = {
     "pod": ElectionKind.RAFT,
     "daemonset": ElectionKind.RAFT,
     "deployment": ElectionKind.K8S,
     "rbac": ElectionKind.K8S,
 }
-#: Every manifest of kube-vip needs one of these, and none is an option here.
+#: Every kube-vip manifest needs one of these flags and this command has none of them, so they identify kube-vip's
+#: syntax.
 _FLAGS = ("--controlplane", "--arp", "--bgp", "--table", "--wireguard", "--inCluster", "--leaderElection")
 
 
@@ -86,6 +87,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
+    default = _DEFAULT_ELECTIONS[kind].value
     with_bgp = "; with --bgp-as: anycast, all fit nodes" if kind in ("pod", "daemonset") else ""
     parser.add_argument(
         "--namespace", metavar="NAME", default=namespace, help=f"the namespace of the objects (default: {namespace})"
@@ -93,9 +95,9 @@ def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     parser.add_argument(
         "--election",
         choices=[it.value for it in ElectionKind if it is not ElectionKind.ANYCAST or kind in ("pod", "daemonset")],
-        help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {_WAYS[kind].value}{with_bgp})",
+        help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {default}{with_bgp})",
     )
-    of_no_use = "no effect: rights name no image"
+    of_no_use = "no effect: RBAC objects name no image"
     parser.add_argument(
         "--image",
         metavar="REFERENCE",
@@ -126,7 +128,7 @@ def _add_cluster(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_interface(parser: argparse.ArgumentParser) -> None:
-    purpose = "the network device of the addresses (default: auto, the device whose subnet has the address)"
+    purpose = "the network interface of the addresses (default: auto, the interface whose subnet has the address)"
     parser.add_argument("--interface", metavar="DEVICE", default="auto", help=purpose)
 
 
@@ -201,7 +203,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
-    """Add the options that need further rights: which Services are served, and how."""
+    """Add the options that need extra permissions: which Services are served, and how."""
     parser.add_argument(
         "--pool",
         action="append",
@@ -227,7 +229,7 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
         help="also list each namespace's addresses in its ConfigMap plndr; grants the right to create any ConfigMap",
     )
     purpose = f"also serve Services of externalTrafficPolicy Local{otherwise}"
-    rights = "grants rights to all Leases of the namespace"
+    rights = "grants access to all Leases of the namespace"
     parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}")
 
 
@@ -270,8 +272,9 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         raise ValueError("--local-policy: use it together with --services")
     if args.kind == "daemonset" and args.balance and not args.services:
         raise ValueError("--balance: use it together with --services")
-    routing, interface = read_routing(args), getattr(args, "interface", "auto")
-    usual = _WAYS[args.kind] if routing is None else ElectionKind.ANYCAST
+    routing = read_routing(args)
+    interface = getattr(args, "interface", "auto")
+    usual = _DEFAULT_ELECTIONS[args.kind] if routing is None else ElectionKind.ANYCAST
     election = ElectionKind(args.election) if args.election is not None else usual
     if args.kind == "deployment" and election is ElectionKind.RAFT:
         raise ValueError(
@@ -327,7 +330,7 @@ def _shared_address(text: str) -> IPAddress:
 
 
 def _refuse_empty(args: argparse.Namespace) -> None:
-    """Refuse an empty option: leaving it out has another meaning, mostly a wider one.
+    """Refuse an option with an empty value, because treating it as absent would usually widen its effect.
 
     :raises ValueError: naming the option.
     """
@@ -376,7 +379,7 @@ def _address(option: str, text: str) -> IPAddress:
 
 
 class KindParser(argparse.ArgumentParser):
-    """The parser of one kind of manifest. It keeps kube-vip's arguments whole, as `kube_vip_arguments`."""
+    """Parses one kind of manifest. Arguments for kube-vip are stored unparsed in `kube_vip_arguments`."""
 
     def parse_known_args(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, args: Iterable[str] | None = None, namespace: Any = None
@@ -389,5 +392,5 @@ class KindParser(argparse.ArgumentParser):
 
 
 def pass_on(kind: str, arguments: Sequence[str]) -> NoReturn:
-    """Replace this process by the command that prints manifests in kube-vip's shape."""
+    """Replace this process with `kubevip manager --manifest`, which prints manifests in kube-vip's format."""
     os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip", "manager", "--manifest", kind, *arguments])

@@ -1,30 +1,33 @@
-"""Writes the configuration that a manifest brings along: virtual IPs of API servers, and the source for Services."""
+"""Generates the configuration inside a manifest: the API servers' virtual IPs, and the source for Services."""
 
 from __future__ import annotations
 
 from itertools import zip_longest
 
-from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_FOLDER, Json
+from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_DIRECTORY, Json
 from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, ManifestOptions
 
-#: kube-vip's names of the Leases, so that replacing kube-vip causes no second holder.
-CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
+#: The same Lease names as kube-vip, so that replacing kube-vip cannot cause a split brain.
+CONTROL_PLANE_LEASE = "plndr-cp-lock"
+SERVICES_LEASE = "plndr-svcs-lock"
 
-#: With anycast only the cloud provider needs an election. Raft, if it ran before, may still have the usual Lease.
+#: With anycast, only the cloud provider needs an election. It has its own Lease, because an earlier raft installation
+#: may still hold the usual one.
 PROVIDER_LEASE = "kubevip-cloud-provider"
 
-#: The class of Services that is served in the place of kube-vip's, with MetalLB's objects.
+#: The load balancer class that `--metallb` serves instead of kube-vip's class.
 OWN_CLASS = "kubevip.io/kubevip"
 
 _BY_BGP = ("address", "bgp")
 
-#: The Secret with the key of the nodes that elect among themselves for Services; and their port, since on a node of the
-#: control plane another kubevip has the usual one.
-GROUP_SECRET, SERVICES_PORT = "kubevip-services", 10001
+#: The Secret with the shared key of the raft cluster for Services, and that cluster's port. The port is not the
+#: default, because another kubevip uses the default port on control-plane nodes.
+GROUP_SECRET = "kubevip-services"
+SERVICES_PORT = 10001
 
 
 def configuration(wanted: ManifestOptions) -> Json:
-    """Return the file, of the native format."""
+    """Return the configuration in the native format."""
     written: Json = {"apiVersion": "kubevip/v1"}
     if wanted.vips:
         written |= _control_plane(wanted)
@@ -33,7 +36,7 @@ def configuration(wanted: ManifestOptions) -> Json:
     if wanted.vips and wanted.routing is not None:
         written["announcers"] = {"bgp": wanted.routing.section()}
     if wanted.finds_nodes:
-        file = f"{STATE_FOLDER}/group.json"
+        file = f"{STATE_DIRECTORY}/group.json"
         written["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(wanted)}}
         written["agents"] = {"k8s-group": {"secret": f"{wanted.namespace}/{GROUP_SECRET}", "file": file}}
     if wanted.is_services:
@@ -46,7 +49,7 @@ def configuration(wanted: ManifestOptions) -> Json:
 
 
 def _control_plane(wanted: ManifestOptions) -> Json:
-    """Write virtual IPs in front of the API servers, without a balancer: each has the port on all its addresses."""
+    """Return the API servers' virtual IPs. They need no load balancer, because each server listens on all addresses."""
     if wanted.finds_members:
         found = {"first": True} if wanted.is_first else {}
         election: Json = {"raft": {"join": str(wanted.vips[0]), **found, "pki": OWN_KEYS, **_timing(wanted)}}
@@ -57,11 +60,12 @@ def _control_plane(wanted: ManifestOptions) -> Json:
         # A node without an API server must not keep the address: its kubelet, and `kubeadm join`, need the others.
         election = {"anycast": {"whenUnfit": "withdraw"}}
     else:
-        # controlPlane: not through the virtual IP that this is about, nor the cluster IP, which depends on it
+        # controlPlane: reach the API neither through this virtual IP nor through the cluster IP, which depends on it.
         election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
         if wanted.api_port != API_PORT:
             election["k8s"] |= _own_server(wanted)
-    # The whole interval: a busy API server answers late, and a move ends the connections of all its clients.
+    # The timeout is the whole interval, because a busy API server answers late and a failover ends all its clients'
+    # connections.
     check: Json = {"type": "apiserver", "timeout": "2s"}
     if wanted.api_port != API_PORT:
         check["port"] = wanted.api_port
@@ -85,15 +89,18 @@ def _timing(wanted: ManifestOptions) -> Json:
 
 
 def _add_agents(written: Json, wanted: ManifestOptions) -> None:
-    """Add the agents that give addresses, and the one that leads traffic past kube-proxy.
+    """Add the agents that allocate addresses, and the agent that routes traffic past kube-proxy.
 
-    With Leases the agents that give addresses use the Lease of the Services: so it is held before any Service exists,
-    and the first Service need not wait for it.
+    With a Lease election, the allocating agents share the Lease of the Services. That Lease is then held before any
+    Service exists, so the first Service does not have to wait for it.
     """
-    name, access, served = "cloud-provider", _own_server(wanted), _class(wanted)
+    name = "cloud-provider"
+    access = _own_server(wanted)
+    served = _class(wanted)
     by = "raft"
     if wanted.election is not ElectionKind.RAFT:
-        by, lease = name, SERVICES_LEASE if wanted.election is ElectionKind.K8S else PROVIDER_LEASE
+        by = name
+        lease = SERVICES_LEASE if wanted.election is ElectionKind.K8S else PROVIDER_LEASE
         election = {"type": "k8s", "lease": f"{wanted.namespace}/{lease}", **access}
         written.setdefault("elections", {})[name] = election
     written.setdefault("groups", {})[name] = {"election": by}
@@ -101,7 +108,7 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
         written.setdefault("agents", {})["dhcp"] = {"group": name, "interface": wanted.interface, **served, **access}
     if not wanted.gives_addresses:
         return
-    pools = _pool_places(wanted)
+    pools = _pool_sources(wanted)
     agent = {"group": name, "entries": wanted.has_namespace_lists, **pools, **served, **access}
     written.setdefault("agents", {})[name] = agent
     if wanted.is_balanced_by_kubevip:
@@ -109,32 +116,33 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
 
 
 def _class(wanted: ManifestOptions) -> Json:
-    """Return the key for the class of Services. MetalLB leaves kube-vip's class alone, and a kube-vip may serve it."""
+    """Return the `loadBalancerClass` key. Like MetalLB, `--metallb` leaves kube-vip's class to a running kube-vip."""
     name = wanted.load_balancer_class or (None if wanted.metallb is None else OWN_CLASS)
     return {} if name is None else {"loadBalancerClass": name}
 
 
-def _pool_places(wanted: ManifestOptions) -> Json:
-    """Return the keys that say where the pools are."""
+def _pool_sources(wanted: ManifestOptions) -> Json:
+    """Return the keys that say in which namespaces the pools are."""
     own = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
     return own if wanted.metallb is None else {**own, "metallb": wanted.metallb}
 
 
 def _own_server(wanted: ManifestOptions) -> Json:
-    """Return the way to a control-plane node's own API server, which needs neither kube-proxy nor the virtual IP."""
+    """Return the keys for reaching the node's own API server directly, without kube-proxy or the virtual IP."""
     return {"server": f"https://127.0.0.1:{wanted.api_port}", "tlsServerName": "kubernetes"} if wanted.vips else {}
 
 
 def _services(wanted: ManifestOptions) -> Json:
     source: Json = {"mode": "services", **_class(wanted)}
     if wanted.gives_addresses:
-        source |= {"onlyAllocated": True, "pools": _pool_places(wanted)}
+        source |= {"onlyAllocated": True, "pools": _pool_sources(wanted)}
     if wanted.is_balanced_by_kubevip:
-        # the kernel needs no socket, so a Service's port never meets a port of the node; and it can keep the client
+        # nft needs no socket, so a Service's port cannot conflict with a port of the node. It can also preserve the
+        # client's address.
         source |= {"balance": "kubevip", "proxy": "nft"}
     else:
         source["resetUnknown"] = True
-    if wanted.only_service_ports or wanted.metallb is not None:  # MetalLB puts no address on a device
+    if wanted.only_service_ports or wanted.metallb is not None:  # MetalLB assigns no address to an interface
         source["onlyServicePorts"] = True
     if wanted.addresses:
         source["addresses"] = [str(it) for it in wanted.addresses]
@@ -163,7 +171,7 @@ def _services(wanted: ManifestOptions) -> Json:
 
 
 def _routes_of_services(wanted: ManifestOptions) -> Json:
-    """Return the source's keys for BGP. Beside virtual IPs the file has the announcer, which needs no API."""
+    """Return the source's BGP keys. With virtual IPs, the announcer is top-level, so that it works without the API."""
     if wanted.routing is None:
         return {}
     keys: Json = {"announce": list(_BY_BGP), "drainWhen": ["cordoned"] if wanted.vips else ["cordoned", "excluded"]}

@@ -78,7 +78,7 @@ def daemonset(wanted: ManifestOptions) -> list[Json]:
     if wanted.has_configuration:
         text = render(configuration(wanted))
         objects.append(_object("v1", "ConfigMap", wanted, part) | {"data": {"config.yaml": text}})
-        annotations |= {DIGEST: sha256(text.encode()).hexdigest()[:8]}  # another configuration begins a roll-out
+        annotations |= {DIGEST: sha256(text.encode()).hexdigest()[:8]}  # a changed configuration triggers a rollout
     spec: Json = {
         "selector": {"matchLabels": part.labels},
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
@@ -95,7 +95,7 @@ def deployment(wanted: ManifestOptions) -> list[Json]:
     spec: Json = {
         "replicas": wanted.replicas,
         "selector": {"matchLabels": CONFIG_MAP.labels},
-        # No Pod more than before: where each node has one there is no place for it.
+        # No surge: if every node already runs a Pod, an extra Pod cannot be scheduled.
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
         "template": {"metadata": {"labels": CONFIG_MAP.labels}, "spec": config_map_spec(wanted)},
     }
@@ -108,9 +108,9 @@ def deployment(wanted: ManifestOptions) -> list[Json]:
 
 
 def rbac(wanted: ManifestOptions) -> list[Json]:
-    """Return the service account and its rights for Services of the whole cluster, and for the Leases to elect by.
+    """Return the service account, with permissions for all Services and for the Leases of the elections.
 
-    Raft needs none of the latter: a group that it elects for holds the addresses of Services, too.
+    Raft needs no Lease permissions, because a group that raft elects also holds the addresses of Services.
     """
     roles: Sequence[Json] = _role(wanted, ACCOUNT, _rights_to_services(wanted), is_cluster_wide=True)
     if wanted.election is ElectionKind.K8S:
@@ -121,7 +121,7 @@ def rbac(wanted: ManifestOptions) -> list[Json]:
 
 
 def static_pod_rights(namespace: str) -> list[Json]:
-    """Return the rights of `rbac` for the user in the client certificate of a static Pod that elects by a Lease."""
+    """Return the roles of `rbac`, bound to the user in the client certificate of a static Pod."""
     wanted = ManifestOptions(election=ElectionKind.K8S, namespace=namespace, image="none", is_services=True)
     user = {"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": STATIC_POD_USER.name}
     roles = _service_roles(wanted, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
@@ -133,7 +133,7 @@ def _account(wanted: ManifestOptions, part: Installation) -> Json:
 
 
 def _roles(wanted: ManifestOptions, part: Installation) -> tuple[Json, ...]:
-    """Return the rights of a DaemonSet: for the Leases that it elects by, and for Services where it serves them."""
+    """Return a DaemonSet's roles and bindings: for the Leases of its elections, and for Services if it serves them."""
     leases = (CONTROL_PLANE_LEASE,) if part is CONTROL_PLANE and wanted.election is ElectionKind.K8S else ()
     if wanted.is_services:
         return _service_roles(wanted, part, leases, follows_nodes=True)
@@ -143,9 +143,9 @@ def _roles(wanted: ManifestOptions, part: Installation) -> tuple[Json, ...]:
 def _service_roles(
     wanted: ManifestOptions, part: Installation, leases: Sequence[str], *, follows_nodes: bool = False
 ) -> tuple[Json, ...]:
-    """Return the rights to serve Services, and to stand for their Leases and for further ones.
+    """Return the roles and bindings for serving Services, and for electing by their Leases and by `leases`.
 
-    Nodes that elect among themselves take their Lease over from Pods of the same account that stand for it.
+    With raft, the nodes take the Lease over from older Pods that use the same service account and elect by that Lease.
     """
     is_raft = wanted.election is ElectionKind.RAFT
     to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
@@ -176,7 +176,7 @@ def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False)
 
 
 def _pools(wanted: ManifestOptions, part: Installation) -> Iterator[Json]:
-    """Yield the ConfigMaps of the cloud provider, and its rights in MetalLB's namespace."""
+    """Yield the cloud provider's ConfigMaps, and its role and binding in MetalLB's namespace."""
     for it in _role(wanted, part, METALLB_RIGHTS) if wanted.metallb is not None else ():
         name = f"{part.cluster_wide(wanted.namespace)}-metallb"
         binding = {"roleRef": it["roleRef"] | {"name": name}} if "roleRef" in it else {}

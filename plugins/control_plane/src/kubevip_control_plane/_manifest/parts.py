@@ -1,4 +1,4 @@
-"""The names of the installations of kubevip that a cluster may run side by side: no two share any name."""
+"""The names of the kubevip installations that can run side by side in one cluster without conflicts."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from attrs import frozen
 
 @frozen(kw_only=True)
 class Installation:
-    """The names that one manifest gives.
+    """The names that one manifest uses.
 
-    `name` is the name of its objects and the value of the label that selects its Pods. `instance` is the instance name
-    of its Pods on their nodes; "": the name of their namespace.
+    `name` is the name of its objects, and the label value that selects its Pods. `instance` is the kubevip instance
+    name of its Pods; if it is "", they use the name of their namespace.
     """
 
     name: str

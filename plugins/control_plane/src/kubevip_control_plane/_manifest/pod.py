@@ -6,19 +6,19 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from kubevip_control_plane._installers import CLIENT_FOLDER
+from kubevip_control_plane._installers import CLIENT_DIRECTORY
 from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Installation
-from kubevip_control_plane._manifest.routing import PASSWORD_FILE, PASSWORD_FOLDER
+from kubevip_control_plane._manifest.routing import PASSWORD_DIRECTORY, PASSWORD_FILE
 from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
 #: The same as in the systemd unit; root without any other capability has only the file permissions of root.
 CAPABILITIES = ("NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE")
 
-CONFIG_FOLDER = "/etc/kubevip"
-STATE_FOLDER = "/var/lib/kubevip"
+CONFIG_DIRECTORY = "/etc/kubevip"
+STATE_DIRECTORY = "/var/lib/kubevip"
 
-#: The keys that a node makes itself.
-OWN_KEYS = f"{STATE_FOLDER}/raft-keys"
+#: The raft certificates that a node creates for itself.
+OWN_KEYS = f"{STATE_DIRECTORY}/raft-keys"
 
 #: The annotation that has the configuration of a static Pod, which can refer to no ConfigMap.
 CONFIGURATION = "kubevip.io/config.yaml"
@@ -36,17 +36,19 @@ _NODE_NAME: Json = {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath":
 
 
 def static_spec(wanted: ManifestOptions) -> Json:
-    """Return the spec of a static Pod on a node of the control plane, which can refer to no object of the API.
+    """Return the spec of a static Pod on a control-plane node. A static Pod cannot refer to API objects.
 
-    Only init containers see the private key of a CA. They open no connection, and leave their work in the state folder.
+    Only init containers see a CA's private key. They open no connection, and write their results to the state
+    directory.
     """
-    installer, by_lease = wanted.way, wanted.election is ElectionKind.K8S
-    volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_FOLDER, "Directory")]
+    installer = wanted.way
+    by_lease = wanted.election is ElectionKind.K8S
+    volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_DIRECTORY, "Directory")]
     environment: dict[str, str] = {}
     if by_lease and installer.client is None:
         volumes += _kubeadm_kubeconfigs()
     elif by_lease:
-        environment["KUBECONFIG"] = f"{CLIENT_FOLDER}/kubeconfig"
+        environment["KUBECONFIG"] = f"{CLIENT_DIRECTORY}/kubeconfig"
     spec = _spec(wanted, STATIC_POD, [*volumes, _file(installer.ca_cert)], environment=environment)
     spec["automountServiceAccountToken"] = False
     if wanted.finds_members:
@@ -64,10 +66,10 @@ def static_spec(wanted: ManifestOptions) -> Json:
 
 
 def _kubeadm_kubeconfigs() -> list[Volume]:
-    """Return kubeadm's folder with an empty folder over its keys.
+    """Return volumes that mount /etc/kubernetes, and hide its private keys behind an empty directory.
 
-    It is the whole folder because kubeadm replaces admin.conf, and only the first node has a super-admin.conf. The
-    empty folder is writable so that the runtime can mount ca.crt in it.
+    The whole directory is mounted because kubeadm replaces admin.conf, and only the first node has super-admin.conf.
+    The empty directory is writable so that the runtime can mount ca.crt inside it.
     """
     empty = {"name": "no-keys", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}
     return [
@@ -77,7 +79,7 @@ def _kubeadm_kubeconfigs() -> list[Volume]:
 
 
 def _add_init_container(spec: Json, name: str, arguments: Sequence[str], volumes: Sequence[Volume]) -> None:
-    """Add a container that runs before kubevip, with its image, its state folder and these volumes."""
+    """Add an init container with kubevip's image, the state directory and the given volumes."""
     (main,) = spec["containers"]
     container = {
         "name": name,
@@ -92,14 +94,14 @@ def _add_init_container(spec: Json, name: str, arguments: Sequence[str], volumes
 
 
 def control_plane_spec(wanted: ManifestOptions) -> Json:
-    """Return the spec of a Pod of the API on a node of the control plane."""
+    """Return the Pod spec of the DaemonSet for control-plane nodes."""
     volumes = [_state()]
     if wanted.has_configuration:
         volumes.append(_configuration(CONTROL_PLANE))
         if wanted.election is ElectionKind.RAFT:
-            volumes.append(_host("keys", f"{CONFIG_FOLDER}/pki", "Directory", at="/etc/kubevip-keys"))
+            volumes.append(_host("keys", f"{CONFIG_DIRECTORY}/pki", "Directory", at="/etc/kubevip-keys"))
     else:
-        volumes.append(_host("config", CONFIG_FOLDER, "Directory"))
+        volumes.append(_host("config", CONFIG_DIRECTORY, "Directory"))
     if not wanted.checks_with_token:
         volumes.append(_file(wanted.way.ca_cert))
     spec = _spec(wanted, CONTROL_PLANE, volumes)
@@ -123,7 +125,7 @@ def config_map_spec(wanted: ManifestOptions) -> Json:
     if wanted.interface != "auto":
         environment["vip_interface"] = wanted.interface
     arguments = ("--plugins", "k8s,arp,tcp")
-    # the instance is named after the namespace, so two namespaces on a node keep apart
+    # The instance is named after the namespace, so that Pods of two namespaces on one node do not conflict.
     volumes = [_state(wanted.namespace)]
     spec = _spec(wanted, CONFIG_MAP, volumes, arguments=arguments, environment=environment)
     spec["serviceAccountName"] = CONFIG_MAP.name
@@ -153,15 +155,15 @@ def _spec(
         "args": ["run", *arguments],
         "env": [
             _NODE_NAME,
-            {"name": "KUBEVIP_STATE_DIR", "value": STATE_FOLDER},
+            {"name": "KUBEVIP_STATE_DIR", "value": STATE_DIRECTORY},
             *([{"name": "KUBEVIP_INSTANCE", "value": part.instance}] if part.instance else []),
             *(_namespaces(wanted) if wanted.has_configuration and not wanted.is_static else []),
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
         "securityContext": _security(*CAPABILITIES),
-        # Both probes run the same command, each time for 0.1 s of a processor: often until the Pod is ready, seldom
-        # from then on. A roll-out waits for them; traffic does not. A Pod may wait for other nodes for days, so the
-        # first never gives up. No liveness probe: the parent process replaces a child that hangs.
+        # Both probes run the same command, which costs 0.1 s of CPU time, so it runs often only until the Pod is ready.
+        # A rollout waits for the probes; traffic does not. The startup probe never gives up, because a Pod may wait
+        # days for other nodes. There is no liveness probe, because the keeper replaces a child process that hangs.
         "startupProbe": _probe(period_seconds=2, failures=1_000_000),
         "readinessProbe": _probe(period_seconds=10, failures=3),
         "resources": {"requests": _requests(wanted)},
@@ -171,7 +173,7 @@ def _spec(
         # A static Pod is on its node already.
         **({} if wanted.is_static else {"nodeSelector": {"kubernetes.io/os": "linux"}}),
         "hostNetwork": True,
-        "dnsPolicy": "Default",  # the cluster's own names may need the virtual IP that this Pod is to bring up
+        "dnsPolicy": "Default",  # cluster DNS may depend on the virtual IP that this Pod provides
         "enableServiceLinks": False,
         "priorityClassName": "system-node-critical",
         "tolerations": [{"operator": "Exists"}],
@@ -182,7 +184,7 @@ def _spec(
 
 
 def _namespaces(wanted: ManifestOptions) -> list[Json]:
-    """Return the variables by which a Pod finds its objects after a tool has moved them to another namespace."""
+    """Return the variables with which a Pod finds its objects after a tool has moved them to another namespace."""
     return [
         {"name": "KUBEVIP_MANIFEST_NAMESPACE", "value": wanted.namespace},
         {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
@@ -190,7 +192,7 @@ def _namespaces(wanted: ManifestOptions) -> list[Json]:
 
 
 def _image(reference: str) -> Json:
-    """Name the image. A runtime would look for the bare name `kubevip` on Docker Hub, where it is not ours."""
+    """Return the image keys. The bare name `kubevip` is never pulled, because on Docker Hub it is not our image."""
     is_bare = re.split("[:@]", reference)[0] == "kubevip"
     return {"image": reference, **({"imagePullPolicy": "Never"} if is_bare else {})}
 
@@ -205,10 +207,10 @@ def _probe(*, period_seconds: int, failures: int) -> Json:
 
 
 def _requests(wanted: ManifestOptions) -> Json:
-    """Return the requests of a Pod.
+    """Return a Pod's resource requests.
 
-    Raft uses far less of a processor than this. But the request is also the Pod's weight against busy neighbours, and a
-    late heartbeat costs the address; so it weighs as much as kubeadm's API server. A Lease allows seconds of delay.
+    Raft uses far less CPU than it requests. But the request also sets the Pod's share of a busy CPU, and a late
+    heartbeat causes a failover. So raft requests as much as kubeadm's API server. A Lease tolerates seconds of delay.
     """
     if wanted.routing is not None or wanted.metallb is not None:
         return {"cpu": "250m", "memory": "192Mi"}  # BFD must be on time, too, and ExaBGP needs its memory
@@ -222,41 +224,41 @@ def _security(*capabilities: str) -> Json:
         "readOnlyRootFilesystem": True,
         "capabilities": {"drop": ["ALL"]} | ({"add": list(capabilities)} if capabilities else {}),
         "seccompProfile": {"type": "RuntimeDefault"},
-        # The node's files bear labels of the node, which SELinux hides from ordinary containers.
+        # SELinux denies ordinary containers access to files with the node's labels.
         "seLinuxOptions": {"type": "spc_t"},
     }
 
 
 def _state(instance: str = "") -> Volume:
     """Return the volume of an instance's state directory."""
-    path = f"{STATE_FOLDER}-{instance}" if instance else STATE_FOLDER
-    return _host("state", path, "DirectoryOrCreate", at=STATE_FOLDER, is_writable=True)
+    path = f"{STATE_DIRECTORY}-{instance}" if instance else STATE_DIRECTORY
+    return _host("state", path, "DirectoryOrCreate", at=STATE_DIRECTORY, is_writable=True)
 
 
 def _configuration(part: Installation) -> Volume:
     """Return the volume of the ConfigMap. The kubelet never updates a subPath, so only a roll-out changes a Pod."""
-    mount = _mount("config", f"{CONFIG_FOLDER}/config.yaml") | {"subPath": "config.yaml"}
+    mount = _mount("config", f"{CONFIG_DIRECTORY}/config.yaml") | {"subPath": "config.yaml"}
     return {"name": "config", "configMap": {"name": part.name}}, mount
 
 
 def _bgp_password(wanted: ManifestOptions) -> list[Volume]:
-    """Return the volume with the peers' password, if there is one. The kubelet keeps that of a Secret up to date."""
+    """Return the volume with the BGP password, if there is one. The kubelet keeps a Secret's volume up to date."""
     if wanted.routing is not None and wanted.routing.secret is not None:
         secret = {"secretName": wanted.routing.secret, "items": [{"key": "password", "path": "password"}]}
-        return [({"name": "bgp", "secret": secret}, _mount("bgp", PASSWORD_FOLDER))]
+        return [({"name": "bgp", "secret": secret}, _mount("bgp", PASSWORD_DIRECTORY))]
     if wanted.routing is not None and wanted.routing.password_file is not None:
         return [_host("bgp", wanted.routing.password_file, "File", at=PASSWORD_FILE)]
     return []
 
 
 def _annotation() -> Volume:
-    """Return the volume with the configuration that the Pod itself bears."""
+    """Return the volume that exposes the configuration in the Pod's own annotation."""
     item = {"path": "config.yaml", "fieldRef": {"fieldPath": f"metadata.annotations['{CONFIGURATION}']"}}
-    return {"name": "config", "downwardAPI": {"items": [item]}}, _mount("config", CONFIG_FOLDER)
+    return {"name": "config", "downwardAPI": {"items": [item]}}, _mount("config", CONFIG_DIRECTORY)
 
 
 def _file(path: str, *, name: str = "") -> Volume:
-    """Return the volume of one file, for which the kubelet waits, without the rest of its folder."""
+    """Return a volume for a single file, without the rest of its directory. The kubelet waits until the file exists."""
     return _host(name or path.rpartition("/")[2].replace(".", "-"), path, "File")
 
 
@@ -271,7 +273,7 @@ def _mount(name: str, path: str, *, is_writable: bool = False) -> Json:
 
 
 def _tolerations_of_deployment() -> list[Json]:
-    """Let a Pod run on the control plane, and leave a node that is drained, or dead for half a minute."""
+    """Let a Pod run on the control plane, but evict it from a node that is drained or has been down for 30 s."""
     welcome = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
     dead = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
     return [

@@ -40,7 +40,7 @@ class Pool:
 
 
 def read_pool(text: str) -> Pool:
-    """Return the pool that `text` names; of a network with host bits the whole network.
+    """Parse one `--pool` value. A network with host bits set stands for the whole network.
 
     :raises ValueError: naming the option and what was expected.
     """
@@ -66,7 +66,7 @@ def _networks(text: str) -> Iterable[Network]:
 
 
 def pool_data(pools: Iterable[Pool]) -> dict[str, str]:
-    """Return the ConfigMap's data: for each namespace one key, as a namespace has the first pool only."""
+    """Return the ConfigMap's data, with one key for each namespace, because only a namespace's first pool applies."""
     found: dict[str, list[Network]] = {}
     for pool in pools:
         found.setdefault(pool.namespace, []).extend(pool.networks)

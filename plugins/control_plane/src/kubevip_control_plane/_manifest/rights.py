@@ -1,4 +1,4 @@
-"""The rights that kubevip needs in a cluster, each with its reason."""
+"""The RBAC permissions that kubevip needs in a cluster, each with its reason."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kubevip_control_plane._manifest.pools import CONFIG_MAP, OTHER_CONFIG_MAPS,
 
 @frozen(kw_only=True)
 class Right:
-    """Some verbs on one kind of object; `names`: on the named objects only. A POST cannot be limited to a name."""
+    """Permission for some verbs on one resource. `names` limits it to named objects; a POST cannot be limited so."""
 
     group: str
     resource: str
@@ -20,7 +20,7 @@ class Right:
     names: tuple[str, ...] = ()
 
     def rule(self) -> dict[str, object]:
-        """Return the right as a rule of a Role or ClusterRole."""
+        """Return the permission as a rule of a Role or ClusterRole."""
         rule: dict[str, object] = {
             "apiGroups": [self.group],
             "resources": [self.resource],
@@ -41,21 +41,21 @@ _EVENTS = Right(
 
 
 def election_rights(*leases: str) -> tuple[Right, ...]:
-    """Return the rights that a candidate needs in the namespace of its Leases."""
+    """Return the permissions that a candidate needs in the namespace of its Leases."""
     return (
         Right(group=_LEASES, resource="leases", verbs=("create",), why="make the Lease where there is none"),
         Right(
             group=_LEASES,
             resource="leases",
             verbs=("get", "list", "watch", "update", "patch"),
-            why="follow who holds it, take and renew it; patch: the last will of a dead process releases it",
+            why="follow who holds it, take and renew it; patch: the cleanup action of a dead process releases it",
             names=leases,
         ),
     )
 
 
 def takeover_rights(lease: str) -> tuple[Right, ...]:
-    """Return the rights that nodes with raft need to take a Lease away from its electors."""
+    """Return the permissions that raft nodes need to take a Lease over from Pods that elect by it."""
     return (
         Right(
             group=_LEASES,
@@ -68,7 +68,7 @@ def takeover_rights(lease: str) -> tuple[Right, ...]:
 
 
 def any_lease_rights() -> tuple[Right, ...]:
-    """Return the rights that a candidate needs for Leases whose names are not known beforehand."""
+    """Return the permissions that a candidate needs for Leases whose names are not known beforehand."""
     return (
         Right(
             group=_LEASES,
@@ -80,7 +80,7 @@ def any_lease_rights() -> tuple[Right, ...]:
 
 
 def group_rights(secret: str) -> tuple[Right, ...]:
-    """Return the rights in a namespace that nodes need to find one another, and to share a key."""
+    """Return the permissions in a namespace that nodes need to find one another, and to share a key."""
     return (
         Right(
             group="",
@@ -92,7 +92,7 @@ def group_rights(secret: str) -> tuple[Right, ...]:
     )
 
 
-#: The rights across the cluster of nodes that elect among themselves for Services, or give them addresses.
+#: The cluster-wide permissions of nodes that elect by raft for Services, or allocate their addresses.
 NODE_RIGHTS = (
     Right(
         group="",
@@ -104,7 +104,7 @@ NODE_RIGHTS = (
 
 
 def config_map_rights(name: str) -> tuple[Right, ...]:
-    """Return the rights in a namespace to follow the ConfigMap `name` and the endpoints of its Services."""
+    """Return the permissions in a namespace to follow the ConfigMap `name` and the endpoints of its Services."""
     return (
         Right(
             group="",
@@ -142,10 +142,10 @@ SERVICE_RIGHTS: tuple[Right, ...] = (
     Right(group="", resource="nodes", verbs=("get",), why="warn when the kubelet took a virtual IP for the node's own"),
     _EVENTS,
 )
-"""The rights across the cluster to follow Services of type LoadBalancer."""
+"""The permissions across the cluster to follow Services of type LoadBalancer."""
 
 
-#: The rights in the namespace of the pools to give Services addresses.
+#: The permissions in the namespace of the pools to give Services addresses.
 POOL_RIGHTS = (
     Right(
         group="",
@@ -163,22 +163,23 @@ POOL_RIGHTS = (
     ),
 )
 
-#: The rights to MetalLB's own kinds. They hold across the cluster, so they outlast a move of the manifest.
+#: The permissions for MetalLB's resources. They are cluster-wide, so they still apply if the manifest moves to another
+#: namespace.
 METALLB_KIND_RIGHTS = tuple(
     Right(group="metallb.io", resource=it, verbs=("list", "watch"), why="read pools, advertisements and peers")
     for it in ("ipaddresspools", "l2advertisements", "bgpadvertisements", "bgppeers", "bfdprofiles", "communities")
 )
 
-#: The rights in MetalLB's namespace.
+#: The permissions in MetalLB's namespace.
 METALLB_RIGHTS = (
     Right(group="", resource="configmaps", verbs=("list", "watch"), why="read the format of MetalLB before 0.13"),
     Right(group="", resource="secrets", verbs=("list", "watch"), why="read the passwords of peers"),
 )
 
-#: The right across the cluster that the `namespaceSelectors` of pools need.
+#: The permission across the cluster that the `namespaceSelectors` of pools need.
 NAMESPACE_RIGHT = Right(group="", resource="namespaces", verbs=("list", "watch"), why="know their labels")
 
-#: The rights across the cluster to list the addresses of each namespace in its ConfigMap.
+#: The permissions across the cluster to list the addresses of each namespace in its ConfigMap.
 LIST_RIGHTS = (
     Right(
         group="",
@@ -192,5 +193,5 @@ LIST_RIGHTS = (
 
 
 def rules(rights: Iterable[Right]) -> Sequence[dict[str, object]]:
-    """Return rights as the rules of a Role or ClusterRole."""
+    """Return permissions as the rules of a Role or ClusterRole."""
     return [right.rule() for right in rights]

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     import argparse
 
 #: Where the container finds the password, of a Secret or of a file of the node.
-PASSWORD_FOLDER = "/etc/kubevip-bgp"
-PASSWORD_FILE = f"{PASSWORD_FOLDER}/password"
+PASSWORD_DIRECTORY = "/etc/kubevip-bgp"
+PASSWORD_FILE = f"{PASSWORD_DIRECTORY}/password"
 
 _EXPECTED = "expected ROUTER=AS[,OPTION...], such as 192.168.0.1=65000,bfd or eth1=external"
 _OPTIONS = "bfd, dual, passive, multihop=N, port=N, hold=SECONDS, source=ADDRESS, node=NAME, label=KEY=VALUE"
@@ -28,7 +28,7 @@ _RANGES = {"multihop": (1, 255), "port": (1, 65535), "hold": (3, 65535)}
 
 @frozen(kw_only=True)
 class Routing:
-    """The BGP of a manifest. `peers` are as in a configuration."""
+    """The BGP settings of a manifest. `peers` has the same form as in the configuration."""
 
     asn: int
     peers: tuple[dict[str, Any], ...] = ()  # Any: YAML
@@ -53,7 +53,7 @@ def add_options(parser: argparse.ArgumentParser, *, is_static: bool) -> None:
     """Add the options; a static Pod can refer to no Secret, and reads no Node."""
     purpose = "announce the addresses by BGP from this AS; every fit node announces, unless --election is given"
     parser.add_argument("--bgp-as", metavar="N", help=purpose)
-    purpose = f"a router by address, or by device if unnumbered, and its AS; may be repeated. Options: {_OPTIONS}"
+    purpose = f"a router by address, or by interface if unnumbered, and its AS; may be repeated. Options: {_OPTIONS}"
     parser.add_argument("--bgp-peer", action="append", metavar="ROUTER=AS[,OPTION...]", help=purpose)
     purpose = "a community of all routes, such as 65000:100; may be repeated"
     parser.add_argument("--bgp-community", action="append", metavar="COMMUNITY", help=purpose)
@@ -65,7 +65,7 @@ def add_options(parser: argparse.ArgumentParser, *, is_static: bool) -> None:
 
 
 def read_routing(args: argparse.Namespace) -> Routing | None:
-    """Return the BGP that the options ask for; None if they ask for none.
+    """Return the BGP settings from the options, or None if no BGP option is given.
 
     :raises ValueError: naming the option and the remedy.
     """
@@ -115,9 +115,9 @@ def _read_peer(text: str) -> dict[str, Any]:
             case [flag] if flag in _FLAGS:
                 peer |= _FLAGS[flag]
             case [key, value] if key in _RANGES:
-                least, most = _RANGES[key]
-                if not (value.isdecimal() and least <= int(value) <= most):
-                    raise ValueError(f"--bgp-peer: {key}: expected {least}-{most}, got {value!r}")
+                minimum, maximum = _RANGES[key]
+                if not (value.isdecimal() and minimum <= int(value) <= maximum):
+                    raise ValueError(f"--bgp-peer: {key}: expected {minimum}-{maximum}, got {value!r}")
                 peer |= {"holdTime": f"{int(value)}s"} if key == "hold" else {key: int(value)}
             case ["source", value]:
                 peer["source"] = _read_address(value)
@@ -130,7 +130,7 @@ def _read_peer(text: str) -> dict[str, Any]:
     if "interface" in peer and {"passive", "multihop"} & peer.keys():
         raise ValueError(f"--bgp-peer: {router} is unnumbered, and can be neither passive nor multihop")
     if "source" in peer and (":" in peer["source"]) != (":" in peer.get("address", ":")):
-        raise ValueError(f"--bgp-peer: the source {peer['source']} is of another family than the peering with {router}")
+        raise ValueError(f"--bgp-peer: the source {peer['source']} is of another family than the session with {router}")
     return peer
 
 
@@ -140,7 +140,9 @@ def _read_address(text: str) -> str:
     except ValueError:
         raise ValueError(f"--bgp-peer: expected an IPv4 or IPv6 address, got {text!r}") from None
     if address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local):
-        raise ValueError(f"--bgp-peer: {text} is no plain address of a machine; name an unnumbered peer by its device")
+        raise ValueError(
+            f"--bgp-peer: {text} is no plain address of a machine; name an unnumbered peer by its interface"
+        )
     return str(address)
 
 

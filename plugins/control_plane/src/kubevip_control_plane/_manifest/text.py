@@ -1,4 +1,4 @@
-"""Objects as YAML that people read: keys in the order in which they were written, texts line by line."""
+"""Renders objects as readable YAML: keys keep their order, and multi-line strings become literal blocks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _represent(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    style = "|" if "\n" in text else "'" if needs_quotes(text) else None
+    style = None
+    if "\n" in text:
+        style = "|"
+    elif needs_quotes(text):
+        style = "'"
     return yaml.ScalarNode("tag:yaml.org,2002:str", text, style=style)
 
 

@@ -1,4 +1,4 @@
-"""The options of `kubevip manifest`, checked."""
+"""The validated options of `kubevip manifest`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kubevip_control_plane._manifest.parts import INSTANCES
 from kubevip_control_plane._manifest.pools import Network, Pool
 from kubevip_control_plane._manifest.routing import Routing
 
-#: No registry can have a name below .invalid (RFC 6761 6.4), so a node that lacks the image pulls no stranger's.
+#: No registry can exist under .invalid (RFC 6761 6.4), so a node that lacks the image cannot pull somebody else's.
 DEFAULT_IMAGE = f"{IMAGE_REGISTRY or 'kubevip.invalid'}/kubevip:{__version__}"
 
 #: The load balancers for Services.
@@ -23,15 +23,16 @@ BALANCES = ("kube-proxy", "kubevip")
 #: The profiles of raft's `timing`.
 TIMINGS = ("default", "fast", "relaxed")
 
-#: The default places of metrics; Prometheus runs on another node. A node of the control plane runs both Pods, and 2113
-#: is the port of the web page.
-METRICS, SERVICES_METRICS = "0.0.0.0:2112", "0.0.0.0:2114"
+#: The default metrics endpoints. They listen on all addresses, because Prometheus runs on another node. The ports
+#: differ because a control-plane node runs both Pods, and 2113 belongs to the status page.
+METRICS = "0.0.0.0:2112"
+SERVICES_METRICS = "0.0.0.0:2114"
 
 API_PORT = 6443
 
 LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _NODE = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
-#: As the formats of the configuration have it; the kernel's limit is 15 bytes.
+#: The same pattern as in the configuration formats. The kernel's limit is 15 bytes.
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
@@ -67,7 +68,7 @@ class ManifestOptions:
     replicas: int = 3
     is_static: bool = False
     is_first: bool = False
-    """This static Pod founds the group."""
+    """This static Pod bootstraps the raft cluster."""
     is_services: bool = False
     addresses: tuple[Network, ...] = ()
     """Services may ask for addresses of these networks only; empty: of all."""
@@ -77,7 +78,7 @@ class ManifestOptions:
     uses_existing_pools: bool = False
     """Give Services addresses of the pools that the cluster has already."""
     metallb: str | None = None
-    """The namespace of MetalLB's objects, whose pools Services get addresses of."""
+    """The namespace of the MetalLB objects that define the address pools."""
     uses_dhcp: bool = False
     """Services that ask for 0.0.0.0 get their addresses from a DHCP server."""
     has_namespace_lists: bool = False
@@ -254,7 +255,8 @@ class ManifestOptions:
             )
         if wrong := [name for name, _ in self.members if not _NODE.fullmatch(name)]:
             raise ValueError(f'--members: expected names of nodes (a-z, 0-9, "-", "."), got {wrong[0]!r}')
-        names, addresses = [name for name, _ in self.members], [address for _, address in self.members]
+        names = [name for name, _ in self.members]
+        addresses = [address for _, address in self.members]
         for option, values in (("--members", names), ("--members", addresses), ("--vip", self.vips)):
             if twice := [str(it) for at, it in enumerate(values) if it in values[:at]]:
                 raise ValueError(f"{option}: {twice[0]} is given twice; leave one out")
@@ -265,12 +267,12 @@ class ManifestOptions:
 
     @property
     def finds_members(self) -> bool:
-        """Whether the nodes of the control plane elect among themselves, without a list of members."""
+        """Whether static Pods elect by raft and discover each other without a member list."""
         return self.is_static and bool(self.vips) and self.election is ElectionKind.RAFT
 
     @property
     def finds_nodes(self) -> bool:
-        """Whether the nodes that serve Services elect among themselves, and find one another by the API."""
+        """Whether the nodes that serve Services elect by raft and discover each other through the API."""
         return self.is_services and not self.vips and self.election is ElectionKind.RAFT
 
     @property
@@ -280,17 +282,17 @@ class ManifestOptions:
 
     @property
     def has_configuration(self) -> bool:
-        """Whether the manifest brings the configuration along."""
+        """Whether the manifest contains the configuration."""
         return bool(self.vips) or self.is_services
 
     @property
     def needs_account(self) -> bool:
-        """Whether a DaemonSet needs rights in the API."""
+        """Whether a DaemonSet needs permissions in the API."""
         return self.election is ElectionKind.K8S or self.is_services
 
     @property
     def checks_with_token(self) -> bool:
-        """Whether the health check of a DaemonSet logs in as its service account: anonymous requests are refused."""
+        """Whether a DaemonSet's health check needs its token, because the API server refuses anonymous requests."""
         return self.installer == TALOS or self.way.client is not None
 
     @property
@@ -300,10 +302,10 @@ class ManifestOptions:
 
     @property
     def is_balanced_by_kubevip(self) -> bool:
-        """Whether kubevip's listeners balance Services in the place of kube-proxy."""
+        """Whether kubevip's listeners balance Services instead of kube-proxy."""
         return self.balance == "kubevip"
 
     @property
     def way(self) -> Installer:
-        """The folders and files of the installer; Talos has none."""
+        """The paths of the installer. Not available for Talos."""
         return INSTALLERS[self.installer]

@@ -33,7 +33,9 @@ _PAGE = 1000
 MOST_WRITES = 64
 
 #: "DELETE" of mvccpb.Event.EventType; "EQUAL" and "CREATE" of Compare are 0 and 1.
-_DELETE, _EQUAL, _CREATE = 1, 0, 1
+_DELETE = 1
+_EQUAL = 0
+_CREATE = 1
 
 #: A call that streams ends with an error as soon as its endpoint has no leader; else it would stay silent.
 _HAS_LEADER = {"hasleader": "true"}
@@ -44,8 +46,11 @@ class Connection:
 
     def __init__(self, endpoint: Endpoint, channel: Channel, credentials: Credentials, timeout_seconds: float) -> None:
         """Wrap an open channel; `timeout_seconds` is how long each answer may take."""
-        self.endpoint, self.token = endpoint, ""
-        self._channel, self._credentials, self._timeout_seconds = channel, credentials, timeout_seconds
+        self.endpoint = endpoint
+        self.token = ""
+        self._channel = channel
+        self._credentials = credentials
+        self._timeout_seconds = timeout_seconds
 
     @property
     def has_user(self) -> bool:
@@ -100,7 +105,8 @@ class Connection:
     async def list(self, prefix: bytes) -> Listing:
         """Return all keys that begin with `prefix`, as most members of the cluster have them."""
         keys: list[KeyValue] = []
-        start, revision = prefix, 0
+        start = prefix
+        revision = 0
         while True:
             request = messages.RangeRequest(key=start, range_end=_end_of(prefix), limit=_PAGE, revision=revision)
             answer = await self._ask("KV/Range", request, messages.RangeResponse)

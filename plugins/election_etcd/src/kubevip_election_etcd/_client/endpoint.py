@@ -31,7 +31,8 @@ def parse_endpoint(text: str) -> Endpoint:
         url = urlsplit(text)
         port = url.port
     except ValueError:  # brackets without an IPv6 address, a port that is no number
-        url, port = SplitResult("", "", "", "", ""), None
+        url = SplitResult("", "", "", "", "")
+        port = None
     has_more = url.path not in ("", "/") or url.query or url.fragment
     if url.scheme not in ("http", "https") or not url.hostname or has_more:
         raise ValueError(f'expected a URL such as https://192.168.0.81:2379, got "{text[:80]}"')

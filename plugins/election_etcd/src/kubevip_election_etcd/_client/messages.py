@@ -56,7 +56,8 @@ def _add_field(message: DescriptorProto, name: str, kind: str, number: str) -> N
     field.label = FieldDescriptorProto.LABEL_REPEATED if kind.startswith("*") else FieldDescriptorProto.LABEL_OPTIONAL
     kind = kind.removeprefix("*")
     if kind.startswith("."):
-        field.type, field.type_name = FieldDescriptorProto.TYPE_MESSAGE, f".{_PACKAGE}{kind}"
+        field.type = FieldDescriptorProto.TYPE_MESSAGE
+        field.type_name = f".{_PACKAGE}{kind}"
     else:
         field.type = FieldDescriptorProto.Type.Value(f"TYPE_{kind.upper()}")
 
@@ -69,10 +70,17 @@ def _message(name: str) -> Any:  # a class that exists at run time only
     return GetMessageClass(_pool.FindMessageTypeByName(f"{_PACKAGE}.{name}"))
 
 
-RangeRequest, RangeResponse = _message("RangeRequest"), _message("RangeResponse")
-TxnRequest, TxnResponse = _message("TxnRequest"), _message("TxnResponse")
-WatchRequest, WatchResponse = _message("WatchRequest"), _message("WatchResponse")
-LeaseGrantRequest, LeaseGrantResponse = _message("LeaseGrantRequest"), _message("LeaseGrantResponse")
-LeaseRevokeRequest, LeaseRevokeResponse = _message("LeaseRevokeRequest"), _message("LeaseRevokeResponse")
-LeaseKeepAliveRequest, LeaseKeepAliveResponse = _message("LeaseKeepAliveRequest"), _message("LeaseKeepAliveResponse")
-AuthenticateRequest, AuthenticateResponse = _message("AuthenticateRequest"), _message("AuthenticateResponse")
+RangeRequest = _message("RangeRequest")
+RangeResponse = _message("RangeResponse")
+TxnRequest = _message("TxnRequest")
+TxnResponse = _message("TxnResponse")
+WatchRequest = _message("WatchRequest")
+WatchResponse = _message("WatchResponse")
+LeaseGrantRequest = _message("LeaseGrantRequest")
+LeaseGrantResponse = _message("LeaseGrantResponse")
+LeaseRevokeRequest = _message("LeaseRevokeRequest")
+LeaseRevokeResponse = _message("LeaseRevokeResponse")
+LeaseKeepAliveRequest = _message("LeaseKeepAliveRequest")
+LeaseKeepAliveResponse = _message("LeaseKeepAliveResponse")
+AuthenticateRequest = _message("AuthenticateRequest")
+AuthenticateResponse = _message("AuthenticateResponse")

@@ -73,16 +73,21 @@ class EtcdElection:
 
     def __init__(self, config: EtcdConfig, host: Host) -> None:
         """Put the parts together; nothing happens before `run`, nor before the first candidacy."""
-        node, timing, credentials = host.node_name, config.timing, credentials_of(config)
+        node = host.node_name
+        timing = config.timing
+        credentials = credentials_of(config)
         self._link = Link(config.places, credentials, timing.renew_seconds, Random(host.rng.getrandbits(64)))
-        self.will, self._timing = LastWill(host.will, config.places, credentials), timing
+        self.will = LastWill(host.will, config.places, credentials)
+        self._timing = timing
         self._last_terms = _last_terms.setdefault((host.state_dir, node, config.prefix), {})
-        self._table, self._writer = GroupTable(node, config.keys), Writer()
+        self._table = GroupTable(node, config.keys)
+        self._writer = Writer()
         self._keeper = LeaseKeeper(timing, self._lease_changed, self._lease_renewed)
         self._groups = Groups(node, self._table, self._writer, self._keeper)
         self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._mark_if_working)
         self._connection: Connection | None = None
-        self._is_wanted, self._drained = Event(), host.drained_backends
+        self._is_wanted = Event()
+        self._drained = host.drained_backends
 
     @property
     def follows_fitness(self) -> bool:
@@ -173,7 +178,8 @@ class EtcdElection:
 
     def status(self) -> Mapping[str, object]:
         """Return endpoint, lease, time left, and problems; JSON-compatible."""
-        keeper, now = self._keeper, clock.now()
+        keeper = self._keeper
+        now = clock.now()
         left = keeper.lease.remaining_seconds
         described: dict[str, object] = {
             "endpoint": self._link.endpoint.url,

@@ -26,7 +26,10 @@ class Follower:
         :param listed: called after each list.
         """
         self.is_current = self.has_begun = False
-        self._table, self._groups, self._writer, self._ttl_seconds = table, groups, writer, ttl_seconds
+        self._table = table
+        self._groups = groups
+        self._writer = writer
+        self._ttl_seconds = ttl_seconds
         self._listed = listed
         self._cluster = self._revision = 0
         self.drained: Latest[str | None] = Latest(None)
@@ -37,7 +40,8 @@ class Follower:
 
         :raises EtcdError: the connection broke, or its endpoint has no leader.
         """
-        prefix, self.is_current = self._table.keys.all, False
+        prefix = self._table.keys.all
+        self.is_current = False
         while True:
             listing = await connection.list(prefix)
             self._apply_listing(listing)
@@ -65,7 +69,8 @@ class Follower:
         if is_other:  # restored from a backup, or made anew: the holder may not know yet
             self._groups.store_quiet_until = clock.now() + self._ttl_seconds
             self._groups.review_at(self._groups.store_quiet_until)
-        self._cluster, self._revision = listing.cluster, listing.revision
+        self._cluster = listing.cluster
+        self._revision = listing.revision
         self._writer.forget()
         self._table.list(listing.keys)
         drained = next((it.value for it in listing.keys if it.key == self._table.keys.drained), b"")

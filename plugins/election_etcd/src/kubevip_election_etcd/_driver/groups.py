@@ -26,7 +26,10 @@ class Groups:
         self.moving: dict[str, str] = {}
         self.reporters: dict[str, Reporter] = {}
         self.store_quiet_until = -math.inf  # etcd has lost its keys: no tenure begins before then
-        self._node, self._table, self._writer, self._keeper = node, table, writer, keeper
+        self._node = node
+        self._table = table
+        self._writer = writer
+        self._keeper = keeper
         self._reported_lease = keeper.lease
         self._leaving: dict[str, Event] = {}
         self._review_at = math.inf
@@ -61,7 +64,8 @@ class Groups:
 
     def renew(self) -> None:
         """Report the lease to the candidacies that do not share it; to all if it was replaced or ran out."""
-        lease, before = self._keeper.lease, self._reported_lease
+        lease = self._keeper.lease
+        before = self._reported_lease
         self._reported_lease = lease
         for group, reporter in self.reporters.items():
             if lease is not before or lease.remaining_seconds <= 0 or not reporter.shares_lease:
@@ -73,7 +77,8 @@ class Groups:
             reporter.report_leadership(self._keeper.lease, is_waiting_for_store=is_waiting)
 
     def _carry_out(self, group: str) -> None:
-        participant, lease = self._table[group], self._keeper.id
+        participant = self._table[group]
+        lease = self._keeper.id
         match participant.decide(clock.now()):
             case Stay(until=until):
                 self.review_at(until)
@@ -93,7 +98,8 @@ class Groups:
         self._ask_to_move(group, lease)
 
     def _ask_to_move(self, group: str, lease: int) -> None:
-        key, to = self._table.move_keys.get(group), self.moving.get(group)
+        key = self._table.move_keys.get(group)
+        to = self.moving.get(group)
         if to is not None and self._table[group].move_to != to:
             self._writer.ask(Put(key=self._table.keys.move(group), value=to.encode(), lease=lease))
         elif to is None and key is not None and key.lease == lease:

@@ -29,10 +29,14 @@ class LeaseKeeper:
         :param changed: called when `id` has changed.
         :param renewed: called after each renewal, the first one included.
         """
-        self.id, self.lease = 0, Lease(-math.inf)
-        self.answered_at, self.answer_seconds = -math.inf, 0.0
+        self.id = 0
+        self.lease = Lease(-math.inf)
+        self.answered_at = -math.inf
+        self.answer_seconds = 0.0
         self.renewals = Latencies()
-        self._timing, self._changed, self._renewed = timing, changed, renewed
+        self._timing = timing
+        self._changed = changed
+        self._renewed = renewed
 
     async def run(self, connection: Connection) -> None:
         """Keep the lease over one connection.
@@ -49,11 +53,13 @@ class LeaseKeeper:
 
     def lose(self) -> None:
         """Note that the lease has ended, and every key with it."""
-        self.id, self.lease = 0, Lease(-math.inf)
+        self.lease = Lease(-math.inf)
+        self.id = 0
         self._changed()
 
     async def _get(self, connection: Connection) -> None:
-        sent_at, wanted = clock.now(), self._timing.ttl_seconds
+        sent_at = clock.now()
+        wanted = self._timing.ttl_seconds
         grant = await connection.grant(wanted)
         if grant.ttl_seconds > wanted:
             await connection.revoke(grant.lease)

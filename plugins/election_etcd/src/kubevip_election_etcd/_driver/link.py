@@ -19,7 +19,8 @@ logger = logging.getLogger("kubevip.etcd")
 
 #: Pauses after failures: none before the next endpoint was tried, then doubled up to the longest. A lease of three
 #: seconds has to survive some of them.
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.05, 0.4
+FIRST_PAUSE_SECONDS = 0.05
+LONGEST_PAUSE_SECONDS = 0.4
 
 
 class Link:
@@ -32,9 +33,13 @@ class Link:
 
         An endpoint that takes longer than `answer_seconds` for an answer is given up.
         """
-        self.endpoints, self.endpoint, self.problems = tuple(endpoints), endpoints[0], dict[str, str]()
+        self.endpoints = tuple(endpoints)
+        self.endpoint = endpoints[0]
+        self.problems = dict[str, str]()
         self.is_up = False
-        self._credentials, self._answer_seconds, self._rng = credentials, answer_seconds, rng
+        self._credentials = credentials
+        self._answer_seconds = answer_seconds
+        self._rng = rng
         self._failures = 0  # in a row
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
 
@@ -75,7 +80,8 @@ class Link:
         """Note that the current endpoint works."""
         if not self.is_up:
             logger.info("endpoint=%s answers", self.endpoint.url)
-        self.is_up, self._failures = True, 0
+        self.is_up = True
+        self._failures = 0
         self._backoff.reset()
         self.problems.pop(self.endpoint.url, None)
 

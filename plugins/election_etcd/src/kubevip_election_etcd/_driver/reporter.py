@@ -21,10 +21,13 @@ class Reporter:
         :param last_terms: by group, the last term that this process has reported.
         """
         self.shares_lease = candidacy.shares_lease
-        self._candidacy, self._participant, self._last_terms = candidacy, participant, last_terms
+        self._candidacy = candidacy
+        self._participant = participant
+        self._last_terms = last_terms
         self._why = Latest("")  # not empty while the group is being given away
         self._lease: Lease | None = None  # the lease of the tenure that is reported now
-        self._term, self._cause = 0, Cause(why="")
+        self._term = 0
+        self._cause = Cause(why="")
         self._leader: str | None = None
         self._before: Candidate | None = None  # the group's last holder, if that was another node
 
@@ -38,7 +41,8 @@ class Reporter:
             return
         if self._lease is not None and (self._lease is not lease or lease.remaining_seconds <= 0):
             self._follow(None)
-        created, first = self._participant.created, self._participant.line.first
+        created = self._participant.created
+        first = self._participant.line.first
         if created and lease.remaining_seconds > 0 and (self._lease is not None or not is_waiting_for_store):
             if self._lease is None:
                 self._begin(lease, created)
@@ -95,5 +99,6 @@ class Reporter:
         return "lost", f"{before.node} is gone"
 
     def _follow(self, leader: str | None, valid_until: float = -math.inf) -> None:
-        self._lease, self._leader = None, leader
+        self._lease = None
+        self._leader = leader
         self._candidacy.report(Following(leader=leader, valid_until=valid_until))

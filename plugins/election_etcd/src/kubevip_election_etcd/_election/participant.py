@@ -25,10 +25,12 @@ if TYPE_CHECKING:
 
 #: A group leaves a node that is unfit at most this often, and a node goes back in line at most this often: nodes that
 #: are configured differently may never agree on who is better.
-UNFIT_MOVE_SECONDS, GO_BACK_SECONDS = 10.0, 0.5
+UNFIT_MOVE_SECONDS = 10.0
+GO_BACK_SECONDS = 0.5
 
 #: In an empty line a node lets preferred nodes go first: so many of them at most, for so long each.
-FURTHEST_RANK, PREFERENCE_SECONDS = 4, 0.05
+FURTHEST_RANK = 4
+PREFERENCE_SECONDS = 0.05
 
 
 @frozen(kw_only=True)
@@ -67,8 +69,10 @@ class Participant:
     """
 
     def __init__(self, node: str) -> None:
-        self.line, self.move_to = Line(), ""
-        self.key, self.fitness = b"", WHOLE
+        self.line = Line()
+        self.move_to = ""
+        self.key = b""
+        self.fitness = WHOLE
         self.is_drained = False
         self.node = node
         self._placement: Placement | None = None
@@ -97,7 +101,9 @@ class Participant:
 
     def stand(self, placement: Placement, fitness: int, now: float) -> None:
         """Be a candidate for the group from now on."""
-        self._placement, self.fitness, self._stands_since = placement, fitness, now
+        self._placement = placement
+        self.fitness = fitness
+        self._stands_since = now
 
     def withdraw(self) -> None:
         """End the candidacy; the group's addresses are withdrawn."""
@@ -108,13 +114,15 @@ class Participant:
         """Hold the group no more, as its addresses are withdrawn. This node goes to the end of the line."""
         if (mine := self.mine) is not None:
             self._spent = mine.created
-        self._held, self._handing_over = 0, None
+        self._held = 0
+        self._handing_over = None
 
     def decide(self, now: float) -> Decision:
         """Return the next step at `now`; the same step again until the line shows its result."""
         mine = self.mine
         if mine is None:
-            self._held, self._handing_over = 0, None
+            self._held = 0
+            self._handing_over = None
             return self._join(now) if self._placement is not None else Stay()
         if self._placement is None or mine.created == self._spent:
             return Leave(created=mine.created)
@@ -124,7 +132,8 @@ class Participant:
             return self._hold(mine, now)
         if any(self._rank(other) < self._rank(mine) for other in self.line.behind(mine)):
             if now >= (due := self._went_back_at + GO_BACK_SECONDS):
-                self._went_back_at, self._spent = now, mine.created
+                self._went_back_at = now
+                self._spent = mine.created
                 return Leave(created=mine.created)
             if self.line.first != mine:
                 return Stay(until=due)
@@ -161,7 +170,8 @@ class Participant:
         following = next(iter(self.line.behind(mine)), None)
         state = (following.key, following.grade) if following is not None else None
         if state != self._next:
-            self._next, self._next_since = state, now
+            self._next = state
+            self._next_since = now
         if following is None or following.node == self.node:
             return Stay()
         if self.move_to == following.node and following.grade:

@@ -17,7 +17,8 @@ class GroupTable:
     """
 
     def __init__(self, node: str, keys: Keys) -> None:
-        self.lease, self.keys = 0, keys
+        self.lease = 0
+        self.keys = keys
         self.move_keys: dict[str, KeyValue] = {}
         self._node = node
         self._participants: dict[str, Participant] = {}

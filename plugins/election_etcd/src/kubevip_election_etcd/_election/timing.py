@@ -6,7 +6,8 @@ from attrs import frozen
 
 #: Renewals per time to live: several may be lost before the last one runs out. The longest pause lets a node notice a
 #: silent endpoint soon, also with a long time to live.
-_RENEWALS, _LONGEST_PAUSE_SECONDS = 5, 2.0
+_RENEWALS = 5
+_LONGEST_PAUSE_SECONDS = 2.0
 
 #: The least time that a holder needs to withdraw its addresses.
 _LEAST_MARGIN_SECONDS = 0.2

@@ -22,11 +22,18 @@ FUNCTION = "kubevip_election_etcd._will.goodbye:say"
 
 #: The time for the whole will, less than the parent process allows, and the time for one endpoint. A lease that
 #: was not revoked ends by itself.
-SECONDS, ENDPOINT_SECONDS = 2.5, 0.8
+SECONDS = 2.5
+ENDPOINT_SECONDS = 0.8
 
 # Types and flags of frames, RFC 9113 section 6.
-DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x7
-END_STREAM, ACK, END_HEADERS = 0x1, 0x1, 0x4
+DATA = 0x0
+HEADERS = 0x1
+RST_STREAM = 0x3
+SETTINGS = 0x4
+GOAWAY = 0x7
+END_STREAM = 0x1
+ACK = 0x1
+END_HEADERS = 0x4
 _STREAM = 1
 
 _LARGEST_FRAME_BYTES = 1 << 14  # section 4.2: the limit, unless a client raises it
@@ -58,7 +65,8 @@ def say(payload: bytes) -> Iterator[None]:
     """
     will = json.loads(payload)
     deadline = time.monotonic() + SECONDS
-    endpoints, problem = iter(will["endpoints"]), OSError("there is no endpoint")
+    endpoints = iter(will["endpoints"])
+    problem = OSError("there is no endpoint")
     is_asked = False
     for endpoint in endpoints:
         try:
@@ -79,7 +87,8 @@ class _Call:
     """A connection to one endpoint that speaks HTTP/2."""
 
     def __init__(self, endpoint: Mapping[str, str], will: Mapping[str, str], deadline: float) -> None:
-        self._deadline, self._data = deadline, b""
+        self._deadline = deadline
+        self._data = b""
         address = (endpoint["host"], int(endpoint["port"]))
         self._connection = socket.create_connection(address, timeout=max(deadline - time.monotonic(), 0.01))
         try:
@@ -135,7 +144,8 @@ class _Call:
             if not data:
                 raise OSError("the connection was closed")
             self._data += data
-        found, self._data = self._data[:count], self._data[count:]
+        found = self._data[:count]
+        self._data = self._data[count:]
         return found
 
 

@@ -28,7 +28,9 @@ class LastWill:
 
     def __init__(self, leave: Will, endpoints: Sequence[Endpoint], credentials: Credentials) -> None:
         """Begin without a will; nothing is left yet."""
-        self._leave, self._endpoints, self._credentials = leave, endpoints, credentials
+        self._leave = leave
+        self._endpoints = endpoints
+        self._credentials = credentials
         self._order = 0
 
     @contextmanager

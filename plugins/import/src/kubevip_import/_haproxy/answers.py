@@ -1,4 +1,4 @@
-"""Converts what HAProxy answers by itself: refusals, redirects, fixed texts and the pages for errors."""
+"""Converts the responses that HAProxy generates itself: denials, redirects, fixed texts and error pages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kubevip.errors import ConfigError
-from kubevip_import._draft import Fate, without_empty
+from kubevip_import._draft import RemarkKind, without_empty
 from kubevip_import._files import read_file
 from kubevip_import._haproxy.syntax import UntestableError
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.proxies import Proxy
     from kubevip_import._statement import Statement
 
-_OWN_ERRORS = (400, 403, 408, 502, 503, 504)  # for which kubevip takes a page
+_OWN_ERRORS = (400, 403, 408, 502, 503, 504)  # the statuses for which kubevip accepts an error page
 _RESPONSE = re.compile(r"HTTP/1\.[01] (?P<status>[2-5][0-9][0-9])(?P<head>.*?)\n\n(?P<body>.*)", re.DOTALL)
-_PLAIN_FIELDS = {"content-type", "content-length", "cache-control", "connection"}
+_PLAIN_HEADERS = {"content-type", "content-length", "cache-control", "connection"}
 
 
-class Answers:
-    """The answers of some proxies; a later one's pages for errors override an earlier one's."""
+class LocalResponses:
+    """The responses that some proxies generate themselves. A later proxy's error pages override earlier ones."""
 
     def __init__(self, proxies: Sequence[Proxy], draft: Draft) -> None:
         self._draft = draft
@@ -39,15 +39,15 @@ class Answers:
         """
         is_plain = words[0] == "redirect" or not any("%" in it for it in words)  # `http-request` takes variables
         kind, *rest = words[words[0] == "http-request" :]
-        said = dict(zip(rest[::2], rest[1::2], strict=False))
-        status = said.pop("code" if kind == "redirect" else "status", None) or said.pop("deny_status", "")
+        arguments = dict(zip(rest[::2], rest[1::2], strict=False))
+        status = arguments.pop("code" if kind == "redirect" else "status", None) or arguments.pop("deny_status", "")
         if len(rest) % 2 == 0 and re.fullmatch(r"([2-5][0-9][0-9])?", status):
-            if kind == "deny" and not said:
+            if kind == "deny" and not arguments:
                 return self.read_error(int(status or 403))
-            if kind == "return" and set(said) in (set(), {"content-type", "string"}):
-                keys = {"text": said.get("string"), "contentType": said.get("content-type")}
+            if kind == "return" and set(arguments) in (set(), {"content-type", "string"}):
+                keys = {"text": arguments.get("string"), "contentType": arguments.get("content-type")}
                 return without_empty({"status": int(status or 200), **keys})
-            if kind == "redirect" and is_plain and (keys := _read_redirect(said)):
+            if kind == "redirect" and is_plain and (keys := _read_redirect(arguments)):
                 return {"status": int(status or 302), **keys}
         raise UntestableError("kubevip answers with a status and a plain text, or redirects to a plain URL")
 
@@ -68,31 +68,33 @@ class Answers:
         return pages
 
     def _read_page(self, line: Statement | None) -> Section:
-        """Return status and text of a file; nothing for one of HAProxy's own, or one that cannot be used."""
+        """Return the status and text of an error file, or {} if it is HAProxy's default page or is unusable."""
         if line is None:
             return {}
         try:
             found = _RESPONSE.match(read_file(Path(line.word(2)).absolute()).text)
         except ConfigError:
-            self._draft.remark(Fate.CHANGED, line, "this file cannot be read here, so clients get kubevip's own page")
+            self._draft.remark(
+                RemarkKind.CHANGED, line, "this file cannot be read here, so clients get kubevip's own page"
+            )
             return {}
         fields = {name.lower(): it for name, it in re.findall(r"\n([\w-]+): *(.*)", found["head"] if found else "")}
-        if found is None or not _PLAIN_FIELDS.issuperset(fields):
-            self._draft.lose(line, "expected a response with a status, a type and a text, and no other fields")
+        if found is None or not _PLAIN_HEADERS.issuperset(fields):
+            self._draft.lose(line, "expected a response with a status, a type and a text, and no other headers")
             return {}
         if found["body"].startswith(f"<html><body><h1>{line.word(1)} ") and found["status"] == line.word(1):
-            self._draft.remark(Fate.LEFT_OUT, line, "kubevip has its own pages in place of HAProxy's")
+            self._draft.remark(RemarkKind.LEFT_OUT, line, "kubevip has its own pages in place of HAProxy's")
             return {}
-        self._draft.remark(Fate.CHANGED, line, "the text of this file is copied")
+        self._draft.remark(RemarkKind.CHANGED, line, "the text of this file is copied")
         page = {"status": int(found["status"]), "text": found["body"], "contentType": fields.get("content-type")}
         return without_empty(page)
 
 
-def _read_redirect(said: dict[str, str]) -> Section:
-    if said == {"scheme": "https"}:
+def _read_redirect(arguments: dict[str, str]) -> Section:
+    if arguments == {"scheme": "https"}:
         return {"scheme": "https"}
-    if said.keys() == {"location"}:
-        return {"location": said["location"]}
-    if said.keys() == {"prefix"} and not said["prefix"].endswith("/"):
-        return {"location": said["prefix"], "keepPath": True}
+    if arguments.keys() == {"location"}:
+        return {"location": arguments["location"]}
+    if arguments.keys() == {"prefix"} and not arguments["prefix"].endswith("/"):
+        return {"location": arguments["prefix"], "keepPath": True}
     return {}

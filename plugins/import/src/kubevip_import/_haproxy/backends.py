@@ -1,4 +1,4 @@
-"""Converts a backend: its servers, its way to balance, and its limits."""
+"""Converts a backend: its servers, its balancing algorithm and its limits."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_import._draft import Fate, parse_address, without_empty, write_duration
+from kubevip_import._draft import RemarkKind, parse_address, without_empty, write_duration
 from kubevip_import._haproxy.checks import read_check
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
@@ -90,13 +90,13 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
         keys["backups"] = "all" if backend.settings.last("option allbackups") else "first"
     keys["cookieAffinity"] = is_http and _read_cookie(backend.settings, cookies, draft)
     for line in [] if keys["clientAffinity"] or keys["cookieAffinity"] else backend.settings.take("ignore-persist"):
-        draft.remark(Fate.LEFT_OUT, line, "no client is bound to a server here")
+        draft.remark(RemarkKind.LEFT_OUT, line, "no client is bound to a server here")
     reuse = {"reuseConnections": False} if is_http and not _reuses_connections(frontend, backend, draft) else {}
     return Pool(servers=servers, keys=without_empty(keys) | reuse)
 
 
 def read_connection_mode(proxy: Statement) -> str:
-    """Return the option that decides whether a proxy keeps its connections of HTTP; each replaces the earlier ones."""
+    """Return a proxy's HTTP connection mode, such as "http-keep-alive". The last option wins."""
     mode = "http-keep-alive"
     for line in proxy.take(*(f"{start} {it}" for start in ("option", "no option") for it in _MODES)):
         if line.begins("option"):
@@ -109,7 +109,7 @@ def read_connection_mode(proxy: Statement) -> str:
 def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
     modes = {read_connection_mode(it.settings) for it in (frontend, backend)}
     if (line := backend.settings.last("http-reuse")) and line.word(1) == "never":
-        draft.remark(Fate.CHANGED, line, "each request gets a new connection, so no two clients share one")
+        draft.remark(RemarkKind.CHANGED, line, "each request gets a new connection, so no two clients share one")
         return False
     return modes == {"http-keep-alive"}
 
@@ -117,7 +117,7 @@ def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
 def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
     """Remark on the lines of `global` that apply to a server that is reached by TLS."""
     for line in settings.take("ssl-default-server-ciphers", "ssl-default-server-ciphersuites"):
-        draft.remark(Fate.CHANGED, line, "servers are offered Python's ciphers, which all have forward secrecy")
+        draft.remark(RemarkKind.CHANGED, line, "servers are offered Python's ciphers, which all have forward secrecy")
     for line in settings.take("ssl-default-server-options"):
         if not _USUAL_TLS.issuperset(line.words[1:]):
             draft.lose(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
@@ -132,7 +132,7 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
         server = read_options(line, 3 if line.word(0) == "server" else 1, SERVER_OPTIONS)
         for option in server.children:
             if option.word(0) not in SERVER_OPTIONS:
-                draft.remark(Fate.LOST, line, "kubevip lacks one of these options; the server is kept without it")
+                draft.remark(RemarkKind.LOST, line, "kubevip lacks one of these options; the server is kept without it")
             elif option.word(0) == "ca-file":
                 option.words = (
                     "ca-file",
@@ -154,22 +154,23 @@ def _needs_own_resolvers(server: Statement, resolvers: Sequence[Statement]) -> b
 
 
 def _lose(server: Statement, reason: str, draft: Draft) -> None:
-    draft.remark(Fate.LOST, server, reason)  # and not its options, which stand in the same line
+    draft.remark(RemarkKind.LOST, server, reason)  # not `lose`, because the options are on the same line
 
 
 def _read_endpoint(server: Statement, port: int) -> tuple[str, int] | None:
-    """Return host and port of a server; one without a port, or with an offset, follows the client's."""
+    """Return a server's host and port. A missing port or an offset is relative to the client's port."""
     found = re.fullmatch(r"(?:ipv[46]@)?(.+?)(?::([-+]?)([0-9]{1,5}))?", server.word(2))
     if found is None:
         return None
-    host, address = found[1], parse_address(found[1])
+    host = found[1]
+    address = parse_address(found[1])
     port = (port if found[2] != "" else 0) + int(f"{found[2] or ''}{found[3] or 0}")
     is_host = _HOST_NAME.fullmatch(host) if address is None else not (address.is_unspecified or address.is_multicast)
     return (str(address or host), port) if is_host and 1 <= port <= 65535 else None
 
 
 def _read_server_keys(backend: Statement, server: Statement, port: int, draft: Draft, *, is_http: bool) -> Section:
-    """Return the keys that HAProxy has for each server, and kubevip for all of them."""
+    """Return the settings that HAProxy has for each server, but kubevip has once for all backends."""
     keys: Section = {"healthCheck": (check := read_check(backend, server, draft))}
     if check and check.get("port") == port:
         del check["port"]
@@ -199,13 +200,11 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
 
 
 def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
-    client, server = (
-        read_timeout(frontend.settings, ["client"], draft),
-        read_timeout(backend.settings, ["server"], draft),
-    )
+    client = read_timeout(frontend.settings, ["client"], draft)
+    server = read_timeout(backend.settings, ["server"], draft)
     tunnel = read_seconds(backend.settings.last("timeout tunnel"), draft) or min(client, server)
     times = {"connectTimeout": min(read_timeout(backend.settings, ["connect"], draft), 120), "idleTimeout": tunnel}
-    if frontend.is_http or backend.is_http:  # one key serves for silence within a response and within a WebSocket
+    if frontend.is_http or backend.is_http:  # idleTimeout covers both responses and WebSockets
         times |= {"responseTimeout": server, "idleTimeout": max(tunnel, server)}
     retries = draft.read_integer(backend.settings.last("retries"), 0, 1000)
     tries = None if retries is None else min(retries + 1, 16)
@@ -216,29 +215,35 @@ def _read_balance(backend: Statement, draft: Draft) -> Section:
     balance = backend.last("balance")
     algorithm = (balance and balance.word(1)) or "roundrobin"
     if balance and (algorithm == "random" or algorithm not in BALANCES):
-        draft.remark(Fate.CHANGED if algorithm in BALANCES else Fate.LOST, balance, "the backends take turns instead")
+        draft.remark(
+            RemarkKind.CHANGED if algorithm in BALANCES else RemarkKind.LOST, balance, "the backends take turns instead"
+        )
     sticks = {it.word(1): it for it in backend.children if it.word(0) == "stick" and it.words[2:] == ("src",)}
     is_sticky = "on" in sticks or len(sticks) == 2
     for line in sticks.values():
         if is_sticky:
-            draft.remark(Fate.CHANGED, line, "a client's address is hashed, and needs no table")
+            draft.remark(RemarkKind.CHANGED, line, "a client's address is hashed, and needs no table")
         else:
-            draft.remark(Fate.LEFT_OUT, line, "a table binds clients only if one rule fills it and another reads it")
+            draft.remark(
+                RemarkKind.LEFT_OUT, line, "a table binds clients only if one rule fills it and another reads it"
+            )
     return {"balance": BALANCES.get(algorithm), "clientAffinity": is_sticky or algorithm == "source"}
 
 
 def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
-    """Return the name of the cookie that binds clients, given the value of each server; "" if none does."""
+    """Return the name of the sticky-session cookie, or "" if there is none. `values` has each server's value."""
     if (line := backend.last("cookie")) is None:
         return ""
     options = set(line.words[2:])
     if not any(values) and "dynamic" not in options:
-        draft.remark(Fate.LEFT_OUT, line, "no server has a value for this cookie, so it binds no client")
+        draft.remark(RemarkKind.LEFT_OUT, line, "no server has a value for this cookie, so it binds no client")
     elif "insert" in options and "domain" not in options and re.fullmatch(r"[\w-]{1,64}", line.word(1), re.ASCII):
-        draft.remark(Fate.CHANGED, line, "the cookie gets new values, so each client may change its backend once")
+        draft.remark(RemarkKind.CHANGED, line, "the cookie gets new values, so each client may change its backend once")
         return line.word(1)
     elif len(values) == 1:
-        draft.remark(Fate.CHANGED, line, "one server needs no cookie; clients of a changed cookie may have to sign in")
+        draft.remark(
+            RemarkKind.CHANGED, line, "one server needs no cookie; clients of a changed cookie may have to sign in"
+        )
     else:
         draft.lose(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
     return ""

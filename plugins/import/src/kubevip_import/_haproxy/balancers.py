@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip_import._draft import Fate, make_name, without_empty, write_duration
-from kubevip_import._haproxy.answers import Answers
+from kubevip_import._draft import RemarkKind, make_name, without_empty, write_duration
+from kubevip_import._haproxy.answers import LocalResponses
 from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_pool
 from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
@@ -38,13 +38,16 @@ class Balancer:
     """One port of a frontend. `settings` has the lines of `global`."""
 
     def __init__(self, frontend: Proxy, bind: Bind, settings: Statement, draft: Draft, *, is_http: bool) -> None:
-        self._frontend, self._bind, self._settings, self._draft = frontend, bind, settings, draft
+        self._frontend = frontend
+        self._bind = bind
+        self._settings = settings
+        self._draft = draft
         self._type = "http" if is_http else "tcp"
         self._rules = Rules(frontend, bind, draft, is_http=is_http)
-        self._needs_own_fields = False
+        self._needs_client_headers = False
 
     def write(self, targets: Mapping[Statement, Proxy]) -> Section | None:
-        """Return the load balancer, given the backend of each rule; None if the port lets nobody in."""
+        """Return the load balancer, or None if the port rejects all clients. `targets` has each rule's backend."""
         routes = self._rules.list_routes(targets)
         pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
         routes = self._choose_reachable(routes, pools)
@@ -54,37 +57,43 @@ class Balancer:
         rejected = self._read_rejected(routes, [*pools])
         allowed = list_allowed(rejected) if rejected else []
         if rejected and not allowed:
-            self._draft.remark(Fate.CHANGED, self._bind.line, "this port lets nobody in, so it is left out")
+            self._draft.remark(RemarkKind.CHANGED, self._bind.line, "this port lets nobody in, so it is left out")
             return None
         shared, own = self._share_keys(pools)
         keys = {
             "sourceRanges": allowed,
-            "maxConnections": self._read_most_connections(),
+            "maxConnections": self._read_max_connections(),
             **shared,
             "tls": self._bind.tls,
         }
         if self._type == "tcp" and not pools:
-            self._draft.remark(Fate.CHANGED, self._bind.line, "no server gets its clients; kubevip answers with a 503")
-            self._type, keys["routes"] = "http", [{"answer": {"status": 503}}]
+            self._draft.remark(
+                RemarkKind.CHANGED, self._bind.line, "no server gets its clients; kubevip answers with a 503"
+            )
+            self._type = "http"
+            keys["routes"] = [{"answer": {"status": 503}}]
         elif self._type == "tcp":
             keys["routes"] = self._write_tcp_routes(routes, pools, own)
         else:
             keys |= self._write_http(routes, pools, own, has_sources=bool(rejected))
-        balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.places}
+        balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.bind_to}
         balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
         return without_empty(balancer | {self._type: _write_keys(keys)})
 
     def _choose_reachable(self, routes: list[Route], pools: Mapping[Proxy, Pool]) -> list[Route]:
-        """Return the routes that lead somewhere.
+        """Return the routes that can be reached and have servers.
 
-        In TCP kubevip takes the most special name, and HAProxy the first. So a name below an earlier one is dropped,
-        and each route that is left tests its names as kubevip writes them.
+        For TCP, kubevip picks the most specific server name, but HAProxy picks the first match. So a name that an
+        earlier rule covers is dropped. The names of the remaining routes are converted to kubevip's syntax.
         """
-        chosen, taken = list[Route](), set[str]()
+        chosen = list[Route]()
+        taken = set[str]()
         for route in routes:
             if route.backend and not pools[route.backend].servers:
                 if route.tests:
-                    self._draft.remark(Fate.LOST, route.line, "this backend has no server, so its clients go elsewhere")
+                    self._draft.remark(
+                        RemarkKind.LOST, route.line, "this backend has no server, so its clients go elsewhere"
+                    )
             elif self._type == "http" or not route.tests:
                 chosen.append(route)
             elif names := [it for it in self._list_names(route) if taken.isdisjoint(_list_covering(it))]:
@@ -97,14 +106,14 @@ class Balancer:
         if self._type == "tcp":
             return pool
         if not backend.is_http and not self._frontend.is_http:
-            self._draft.remark(Fate.LOST, backend.section, "one port is of TCP or of HTTP, for all its backends")
-        requests, responses = self._rules.read_fields(backend)
-        self._needs_own_fields |= requests.needs_own_fields
+            self._draft.remark(RemarkKind.LOST, backend.section, "one port is of TCP or of HTTP, for all its backends")
+        requests, responses = self._rules.read_header_changes(backend)
+        self._needs_client_headers |= requests.needs_client_headers
         fields = without_empty({"requestHeaders": requests.write(), "responseHeaders": responses.write()})
         return Pool(servers=pool.servers, keys=pool.keys | fields)
 
     def _read_rejected(self, routes: list[Route], backends: list[Proxy]) -> Condition:
-        """Return which sources the whole port refuses; take the routes that say no more than that out of `routes`."""
+        """Return the sources that the whole port rejects. Remove from `routes` the routes that this makes redundant."""
         rejected = self._rules.read_rejected(self._frontend)
         if self._type == "http":
             while (
@@ -114,21 +123,23 @@ class Balancer:
             return rejected
         own = [self._rules.read_rejected(it) for it in backends]
         if any(it != own[0] for it in own):
-            self._draft.remark(Fate.LOST, self._bind.line, "one port of TCP lets in the same sources for all backends")
+            self._draft.remark(
+                RemarkKind.LOST, self._bind.line, "one port of TCP lets in the same sources for all backends"
+            )
         return rejected + [tests for it in own for tests in it]
 
-    def _read_most_connections(self) -> int | None:
+    def _read_max_connections(self) -> int | None:
         lines = [it.last("maxconn") for it in (self._frontend.settings, self._settings)]
         limits = [limit for it in lines if (limit := self._draft.read_integer(it, 0, 10**9))]
         return min(*limits, 10**6) if limits else None
 
     def _share_keys(self, pools: Mapping[Proxy, Pool]) -> tuple[Section, dict[Proxy, Section]]:
-        """Return the keys of the load balancer, and those of each backend's routes: the ones in which they differ."""
+        """Return the keys that all backends share, and for each backend the keys in which it differs."""
         shared: Section = {}
         own: dict[Proxy, Section] = {backend: {} for backend in pools}
         for key in dict.fromkeys(key for pool in pools.values() for key in pool.keys):
             values = {backend: pool.keys.get(key) for backend, pool in pools.items()}
-            if key == "backups":  # it is all the same to a backend with one backup, or none
+            if key == "backups":  # irrelevant for a backend with fewer than two backups
                 values = {backend: it for backend, it in values.items() if it}
             last = next(reversed(values.values()))
             if key in _ROUTE_KEYS[self._type] and any(it != last for it in values.values()):
@@ -139,8 +150,8 @@ class Balancer:
                 continue
             shared[key] = last
             for backend in (backend for backend, value in values.items() if value != last):
-                fate = Fate.CHANGED if key in ("tries", "slowStart", "connectTimeout") else Fate.LOST
-                self._draft.remark(fate, backend.section, f"one port has one `{key}`: that of its last backend")
+                kind = RemarkKind.CHANGED if key in ("tries", "slowStart", "connectTimeout") else RemarkKind.LOST
+                self._draft.remark(kind, backend.section, f"one port has one `{key}`: that of its last backend")
         return shared, own
 
     def _list_servers(self, pools: Mapping[Proxy, Pool]) -> list[Section]:
@@ -150,22 +161,23 @@ class Balancer:
                 found = server, pool.keys.get("healthCheck"), pool.keys.get("backendTls")
                 if servers.setdefault(name, found) != found:
                     reason = "another backend of this port has one of its servers, with other options or another check"
-                    self._draft.remark(Fate.LOST, backend.section, reason)
+                    self._draft.remark(RemarkKind.LOST, backend.section, reason)
         return [server for server, _, _ in servers.values()]
 
     def _write_http(
         self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section], *, has_sources: bool
     ) -> Section:
-        frontend, draft = self._frontend, self._draft
+        frontend = self._frontend
+        draft = self._draft
         written = [
             {"name": _name_of(route), "when": [it.write() for it in route.tests], "answer": route.answer}
             | ({"backends": [*pools[route.backend].servers], **own[route.backend]} if route.backend else {})
             | {"rewritePath": [*route.rewrites]}
             for route in routes
         ]
-        answers = Answers([frontend, *[*pools][-1:]], draft)
+        answers = LocalResponses([frontend, *[*pools][-1:]], draft)
         if not routes or routes[-1].tests:
-            written.append({"name": "no backend", "answer": Answers([frontend], draft).read_error(503)})
+            written.append({"name": "no backend", "answer": LocalResponses([frontend], draft).read_error(503)})
         elif routes[-1].backend and not routes[-1].rewrites and all(it.answer for it in routes[:-1]):
             written.pop()  # requests that take no route go to the backends that no route names
         has_sources |= any(it.keys.get("clientAffinity") for it in pools.values())
@@ -183,7 +195,8 @@ class Balancer:
         }
 
     def _read_keep_alive(self) -> str | None:
-        settings, draft = self._frontend.settings, self._draft
+        settings = self._frontend.settings
+        draft = self._draft
         client = read_timeout(settings, ("client",), draft)
         seconds = read_timeout(settings, ("http-keep-alive", "http-request"), draft)
         if read_connection_mode(settings) == "httpclose":
@@ -191,10 +204,10 @@ class Balancer:
         return write_duration(seconds) if seconds < client else None
 
     def _read_trusted(self, proxies: list[Proxy], *, has_sources: bool) -> list[str]:
-        """Return `trustedProxies`. HAProxy passes on what any client says of itself, but never believes it."""
-        if proxies[1:] and (has_sources or self._needs_own_fields):
-            reason = "kubevip replaces the X-Forwarded fields of clients; name proxies before it in `trustedProxies`"
-            self._draft.remark(Fate.CHANGED, self._bind.line, reason)
+        """Return `trustedProxies`. HAProxy forwards any client's X-Forwarded headers, but never acts on them."""
+        if proxies[1:] and (has_sources or self._needs_client_headers):
+            reason = "kubevip replaces the X-Forwarded headers of clients; name proxies before it in `trustedProxies`"
+            self._draft.remark(RemarkKind.CHANGED, self._bind.line, reason)
             return []
         return ["0.0.0.0/0", "::/0"] if proxies[1:] else []
 
@@ -209,24 +222,29 @@ class Balancer:
             keys = {"backends": [*pools[route.backend].servers], **own[route.backend]}
             written += [without_empty({"serverName": name, **keys}) for name in route.tests[0].values]
             if default and pools[default].servers.keys() & pools[route.backend].servers.keys():
-                self._draft.remark(Fate.LOST, route.line, "a server that a route names gets no clients of the default")
+                self._draft.remark(
+                    RemarkKind.LOST, route.line, "a server that a route names gets no clients of the default"
+                )
         return written
 
     def _list_names(self, route: Route) -> list[str]:
-        test, settings = route.tests[0], self._frontend.settings
+        test = route.tests[0]
+        settings = self._frontend.settings
         names = [
             ("*" if test.match == "ends" else "") + (it.lower() if test.ignores_case else it) for it in test.values
         ]
         waits = settings.take("tcp-request inspect-delay") and settings.take("tcp-request content accept")
         if not waits and not self._bind.tls:
-            self._draft.remark(Fate.LOST, route.line, "without `tcp-request content accept`, HAProxy waits for no name")
+            self._draft.remark(
+                RemarkKind.LOST, route.line, "without `tcp-request content accept`, HAProxy waits for no name"
+            )
         if (
             route.tests[1:]
             or test.is_negated
             or test.match not in ("is", "ends")
             or not all(map(_SERVER_NAME.fullmatch, names))
         ):
-            self._draft.remark(Fate.LOST, route.line, "TCP is routed by a server name, or by its end")
+            self._draft.remark(RemarkKind.LOST, route.line, "TCP is routed by a server name, or by its end")
             return []
         return names
 
@@ -248,7 +266,7 @@ def _write_keys(keys: Section) -> Section:
 
 
 def _list_covering(name: str) -> list[str]:
-    """Return a server name, and each pattern that it fits."""
+    """Return a server name and every wildcard pattern that matches it."""
     return [name, *(f"*{name[at:]}" for at in range(len(name)))]
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_import._draft import Fate, parse_address, without_empty
+from kubevip_import._draft import RemarkKind, parse_address, without_empty
 from kubevip_import._haproxy.syntax import read_options
 from kubevip_import._statement import Statement
 
@@ -30,23 +30,25 @@ BIND_OPTIONS = {
     **dict.fromkeys(("crt", "ca-file", "verify", "alpn", "ciphers", "ciphersuites", "ssl-min-ver", "name"), 1),
     **dict.fromkeys(("process", "thread"), 1),
 }
-_EVERY_IPV4, _EVERY_IPV6 = "0.0.0.0", "::"
-_MOST_PORTS = 1000  # of a range
+_EVERY_IPV4 = "0.0.0.0"
+_EVERY_IPV6 = "::"
+_MAX_PORTS = 1000  # of a range
 
 
 @frozen
 class Bind:
-    """The lines that bind one port in one way. `places` is the key `bindTo`."""
+    """The `bind` lines that share a port and TLS settings. `bind_to` is the value of the key `bindTo`."""
 
     line: Statement
     port: int
     tls: Section
-    places: str | list[str]
+    bind_to: str | list[str]
 
 
 def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: bool) -> list[Bind]:
-    """Return one bind for each port and way to encrypt. `settings` has the lines of `global`."""
-    section, lines = frontend.section, frontend.settings.take("bind")
+    """Return one bind for each combination of port and TLS settings. `settings` has the lines of `global`."""
+    section = frontend.section
+    lines = frontend.settings.take("bind")
     if ":" in section.word(2):  # before HAProxy 1.6 the address could follow the name
         lines.append(Statement(("bind", section.word(2)), section.file, section.line))
     found: dict[tuple[int, str], tuple[Statement, Section, list[IPAddress]]] = {}
@@ -57,14 +59,14 @@ def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: b
         for port, address in (it for part in line.word(1).split(",") for it in _read_ports(options, part, draft)):
             found.setdefault((port, str(tls)), (line, tls, []))[2].append(address)
     return [
-        Bind(line, port, tls, places)
+        Bind(line, port, tls, bind_to)
         for (port, _), (line, tls, addresses) in found.items()
-        for places in _list_places(addresses, draft)
+        for bind_to in _list_bind_targets(addresses, draft)
     ]
 
 
-def _list_places(addresses: list[IPAddress], draft: Draft) -> list[str | list[str]]:
-    """Return each `bindTo` that some addresses need: virtual IPs share one, and any other address has its own."""
+def _list_bind_targets(addresses: list[IPAddress], draft: Draft) -> list[str | list[str]]:
+    """Return the `bindTo` values for some addresses. Virtual IPs share one, and each other address has its own."""
     every = {it.version for it in addresses if it.is_unspecified}
     if len(every) == 2:
         return ["all"]
@@ -79,16 +81,17 @@ def _read_ports(bind: Statement, text: str, draft: Draft) -> Iterator[tuple[int,
     ports = range(int(found[3]), int(found[4] or found[3]) + 1) if found else range(0)
     every = _EVERY_IPV6 if text.startswith("ipv6@") else _EVERY_IPV4
     address = parse_address(every if found is None or found[2] in ("", "*") else found[2])
-    if address is None or not ports or len(ports) > _MOST_PORTS or not 1 <= ports[0] <= ports[-1] <= 65535:
-        draft.remark(Fate.LOST, bind, f"expected an IP address and a port, or up to {_MOST_PORTS} ports")
+    if address is None or not ports or len(ports) > _MAX_PORTS or not 1 <= ports[0] <= ports[-1] <= 65535:
+        draft.remark(RemarkKind.LOST, bind, f"expected an IP address and a port, or up to {_MAX_PORTS} ports")
         return
     is_dual = str(address) == _EVERY_IPV6 and (bind.last("v4v6") or not bind.last("v6only"))
     yield from itertools.product(ports, [address, IPv4Address(_EVERY_IPV4)] if is_dual else [address])
 
 
 def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section | None:
-    """Return the key `tls`; None if serving without one of the line's options would be wrong."""
-    line, is_tls = Statement(bind.words, bind.file, bind.line), bind.last("ssl") is not None
+    """Return the key `tls`, or None if the port must be dropped because an option cannot be converted."""
+    line = Statement(bind.words, bind.file, bind.line)
+    is_tls = bind.last("ssl") is not None
     if is_tls:
         defaults = [read_options(it, 1, BIND_OPTIONS) for it in settings.take("ssl-default-bind-options")]
         bind.children[:0] = [option for it in defaults for option in it.children]
@@ -98,15 +101,15 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
     if not is_tls:
         return {}
     paths = [posixpath.join(settings.value("crt-base"), it.word(1)) for it in bind.take("crt")]
-    folders = [it for it in paths if it.endswith("/") or os.path.isdir(it) or not _may_be_file(it)]
-    if not paths or not all(it.startswith("/") for it in paths) or folders not in ([], paths[-1:]):
+    directories = [it for it in paths if it.endswith("/") or os.path.isdir(it) or not _may_be_file(it)]
+    if not paths or not all(it.startswith("/") for it in paths) or directories not in ([], paths[-1:]):
         draft.lose(line, "this port is left out: kubevip takes certificate files and then one directory, by full paths")
         return None
-    tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in folders]}
-    tls["certificateFolder"] = folders and folders[0]
+    tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in directories]}
+    tls["certificateFolder"] = directories and directories[0]
     if (verify := bind.value("verify")) in ("optional", "required"):
-        authorities = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
-        tls |= {"clientCaFile": authorities, "clientCertificate": verify}
+        ca_file = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
+        tls |= {"clientCaFile": ca_file, "clientCertificate": verify}
     return without_empty(tls | _read_protocol(bind, line, settings, draft, is_http=is_http))
 
 
@@ -120,20 +123,21 @@ def _read_certificate(path: str) -> Section:
 
 def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section:
     """Return the keys for the version of TLS and for the ciphers."""
-    least, offered = bind.value("ssl-min-ver"), bind.value("alpn")
-    if least not in ("", "TLSv1.2", "TLSv1.3"):
+    min_version = bind.value("ssl-min-ver")
+    offered = bind.value("alpn")
+    if min_version not in ("", "TLSv1.2", "TLSv1.3"):
         draft.lose(line, "kubevip lets in no clients with less than TLS 1.2")
     if offered and not is_http:
         draft.lose(line, "a load balancer of type tcp negotiates no protocol by ALPN")
     elif offered and offered != "http/1.1":
-        draft.remark(Fate.CHANGED if "http/1.1" in offered else Fate.LOST, line, "clients get HTTP/1.1")
+        draft.remark(RemarkKind.CHANGED if "http/1.1" in offered else RemarkKind.LOST, line, "clients get HTTP/1.1")
     if bind.last("ciphersuites"):
-        draft.remark(Fate.CHANGED, line, "TLS 1.3 has OpenSSL's ciphers")
+        draft.remark(RemarkKind.CHANGED, line, "TLS 1.3 has OpenSSL's ciphers")
     ciphers = bind.value("ciphers") or settings.value("ssl-default-bind-ciphers")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(ciphers or "DEFAULT")
     except (ssl.SSLError, ValueError):
-        draft.remark(Fate.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
+        draft.remark(RemarkKind.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
         ciphers = ""
-    is_newest = least == "TLSv1.3" or (not least and bind.last("no-tlsv12", "force-tlsv13"))
+    is_newest = min_version == "TLSv1.3" or (not min_version and bind.last("no-tlsv12", "force-tlsv13"))
     return {"leastVersion": "1.3"} if is_newest else {"ciphers": ciphers}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, without_empty, write_pace, write_wait
+from kubevip_import._draft import RemarkKind, without_empty, write_check_timing, write_wait
 from kubevip_import._haproxy.dialogues import read_dialogue, read_request
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
@@ -19,16 +19,19 @@ _CONNECT_OPTIONS = {"default": 0, "ssl": 0, "linger": 0, "port": 1, "comment": 1
 
 def read_check(settings: Statement, server: Statement, draft: Draft) -> Section | None:
     """Return the check of a server, given the lines of its backend; without a `port` it is the server's own."""
-    option, switch = settings.last(*_CHECKS), server.last("check", "no-check")
+    option = settings.last(*_CHECKS)
+    switch = server.last("check", "no-check")
     steps = settings.take("http-check", "tcp-check")
     if switch is None or switch.begins("no-check"):
         for unused in (*([option] if option else []), *steps):
-            draft.remark(Fate.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
+            draft.remark(RemarkKind.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
         return None
     kind = option.word(1) if option else ""
     if option and any(_is_own(it, settings) for it in (option, *steps)):
         for unused in (it for it in steps if not _is_own(it, settings)):
-            draft.remark(Fate.LEFT_OUT, unused, "a backend with a check of its own takes no step from its defaults")
+            draft.remark(
+                RemarkKind.LEFT_OUT, unused, "a backend with a check of its own takes no step from its defaults"
+            )
         steps = [it for it in steps if _is_own(it, settings)]
         if kind == "httpchk" and not _is_own(option, settings):  # its request is such a step, too
             option = Statement(option.words[:2], option.file, option.line)
@@ -36,7 +39,7 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
                 draft.lose(steps[0], "HAProxy 2.6 sends no request then; write `option httpchk` into this backend")
     for unused in (*settings.take(*_CHECKS)[:-1], *steps):
         if unused.word(0) != {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind):
-            draft.remark(Fate.LEFT_OUT, unused, "HAProxy runs only the last kind of check that a backend names")
+            draft.remark(RemarkKind.LEFT_OUT, unused, "HAProxy runs only the last kind of check that a backend names")
             steps = [it for it in steps if it is not unused]
     port, is_tls = _read_connection(server, steps, draft)
     steps = [it for it in steps if it.word(1) not in ("connect", "comment")]
@@ -48,16 +51,16 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
     check |= {"port": port, "closeConnections": server.value("on-marked-down") == "shutdown-sessions"}
     check |= {"caFile": is_tls and server.value("verify") != "none" and server.value("ca-file")}
     check |= {"host": is_tls and server.value("check-sni")}
-    return without_empty(check | _read_pace(settings, server, draft))
+    return without_empty(check | _read_check_timing(settings, server, draft))
 
 
-def _read_pace(settings: Statement, server: Statement, draft: Draft) -> Section:
+def _read_check_timing(settings: Statement, server: Statement, draft: Draft) -> Section:
     """Return the times and counts of a check. HAProxy's pause begins when the previous check has ended."""
     interval = read_seconds(server.last("inter"), draft) or 2
     timeout = read_seconds(settings.last("timeout check"), draft)
     rise, fall = (draft.read_integer(server.last(key), 1, 100) for key in ("rise", "fall"))
     connecting = min(interval, read_timeout(settings, ["connect"], draft)) if timeout else None
-    return write_pace(interval, timeout, rise=rise or 2, fall=fall or 3) | {
+    return write_check_timing(interval, timeout, rise=rise or 2, fall=fall or 3) | {
         "connectTimeout": write_wait(connecting, 0.01),
         "retryInterval": write_wait(read_seconds(server.last("fastinter"), draft) or interval),
         "downInterval": write_wait(read_seconds(server.last("downinter"), draft)),
@@ -65,12 +68,12 @@ def _read_pace(settings: Statement, server: Statement, draft: Draft) -> Section:
 
 
 def _is_own(line: Statement, proxy: Statement) -> bool:
-    """Return whether a line stands in the section of a proxy, and not in its defaults."""
+    """Return whether a line is in the proxy's own section rather than in its defaults."""
     return line.file == proxy.file and line.line > proxy.line
 
 
 def _read_connection(server: Statement, steps: list[Statement], draft: Draft) -> tuple[int | None, bool]:
-    """Return the port of a check, and whether it encrypts. Only a check of the server's own port is like a client."""
+    """Return a check's port and whether it uses TLS. Only a check on the server's own port inherits `ssl`."""
     port = draft.read_integer(server.last("port"), 1, 65535)
     is_like_client = port is None
     is_tls = bool(server.last("check-ssl") or (server.last("ssl") and is_like_client))

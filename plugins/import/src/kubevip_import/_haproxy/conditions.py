@@ -1,7 +1,8 @@
-"""Converts ACLs and the conditions of rules (configuration manual, 7.1 to 7.4) into tests that kubevip can make.
+"""Converts ACLs and rule conditions (configuration manual, 7.1 to 7.4) into tests that kubevip supports.
 
-A condition comes out as alternatives: it holds if all tests of one alternative hold. So each alternative can become a
-route. The import itself decides an ACL that has one result for all clients of a port, such as `ssl_fc`.
+A condition becomes a list of alternatives (disjunctive normal form). It is true if all tests of one alternative pass,
+so each alternative can become a route. An ACL that has the same result for all clients of a port, such as `ssl_fc`, is
+evaluated during the import.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from kubevip.errors import ConfigError
-from kubevip_import._draft import Fate, without_empty
+from kubevip_import._draft import RemarkKind, without_empty
 from kubevip_import._files import read_file
 from kubevip_import._haproxy.patterns import count_groups
 from kubevip_import._haproxy.syntax import UntestableError
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.proxies import Proxy
     from kubevip_import._statement import Statement
 
-#: kubevip's key for each of HAProxy's ways to match: the word after `-m`, and the end of `path_beg` and its kin.
+#: kubevip's key for each HAProxy match method: the word after `-m`, or the suffix of a fetch such as `path_beg`.
 MATCHES = {
     "str": "is",
     "beg": "begins",
@@ -68,7 +69,7 @@ PREDEFINED = {
 _CRITERION = re.compile(
     r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom|reg))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
 )
-_MOST_ALTERNATIVES = 1000
+_MAX_ALTERNATIVES = 1000
 
 
 @frozen(kw_only=True)
@@ -100,17 +101,17 @@ def all_of(conditions: Iterable[Condition]) -> Condition:
     :raises UntestableError: when it has too many alternatives.
     """
     factors = list(conditions)
-    if math.prod(map(len, factors)) > _MOST_ALTERNATIVES:
-        raise UntestableError(f"this needs more than {_MOST_ALTERNATIVES} routes")
+    if math.prod(map(len, factors)) > _MAX_ALTERNATIVES:
+        raise UntestableError(f"this needs more than {_MAX_ALTERNATIVES} routes")
     joined = (dict.fromkeys(itertools.chain(*parts)) for parts in itertools.product(*factors))
     possible = (tests for tests in joined if not any(_negate(it) in tests for it in tests))
     return list(dict.fromkeys(tuple(merge(tests, is_negated=True)) for tests in possible))
 
 
 def merge(tests: Iterable[Test], *, is_negated: bool) -> list[Test]:
-    """Make one of all tests that differ in their values alone, and are negated or not.
+    """Combine the tests that differ only in their values, among those whose negation equals `is_negated`.
 
-    That keeps the meaning of negated tests that all have to hold, and of plain ones of which any may.
+    This preserves the meaning of negated tests that are joined by AND, and of plain tests that are joined by OR.
     """
     merged: dict[Test, list[str]] = {}
     for test in tests:
@@ -122,7 +123,7 @@ def merge(tests: Iterable[Test], *, is_negated: bool) -> list[Test]:
 
 
 def opposite(condition: Condition) -> Condition:
-    """Return the condition that holds where this one does not: each alternative has a test that fails."""
+    """Return the negation of a condition: in each alternative, at least one test fails."""
     return all_of([(_negate(test),) for test in tests] for tests in condition)
 
 
@@ -140,7 +141,8 @@ class Conditions:
     """Reads the conditions of one proxy for the clients of one port."""
 
     def __init__(self, proxy: Proxy, bind: Bind, draft: Draft) -> None:
-        self._bind, self._draft = bind, draft
+        self._bind = bind
+        self._draft = draft
         self._acls = defaultdict[str, list["Statement"]](list)
         for line in proxy.rules.children:
             if line.word(0) == "acl":
@@ -154,7 +156,8 @@ class Conditions:
         if not (words := split_rule(line)[1]):
             return ALWAYS
         alternatives: list[list[Condition]] = [[]]
-        rest, is_negated = iter(words[1:]), False
+        rest = iter(words[1:])
+        is_negated = False
         for word in rest:
             is_negated ^= (len(word) - len(name := word.lstrip("!"))) % 2 == 1
             if name.lower() in ("or", "||"):
@@ -166,7 +169,9 @@ class Conditions:
         if not all(alternatives):
             raise UntestableError("expected a condition")
         condition = [tests for terms in alternatives for tests in all_of(terms)]
-        return opposite(condition) if words[0] == "unless" else ALWAYS if () in condition else condition
+        if words[0] == "unless":
+            return opposite(condition)
+        return ALWAYS if () in condition else condition
 
     def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
         if name == "{":
@@ -183,21 +188,24 @@ class Conditions:
     def _read_acl(self, words: Sequence[str], line: Statement) -> Condition:
         found = _CRITERION.fullmatch(words[0]) if words else None
         if found is None or found["fetch"] not in FETCHES:
-            raise UntestableError("kubevip tests host, path, method, fields, the source, and the server name of TLS")
-        fetch, of, field = found["fetch"], FETCHES[found["fetch"]], found["field"] or ""
+            raise UntestableError("kubevip tests host, path, method, headers, the source, and the server name of TLS")
+        fetch = found["fetch"]
+        of = FETCHES[found["fetch"]]
+        field = found["field"] or ""
         match, ignores_case, values = self._read_patterns(list(words[1:]), found["match"] or "str", line)
         if not of:
             return ALWAYS if self._holds(fetch, match, values) else NEVER
         if of == "hello":
             return _read_hello(match, values)
         if of == "serverName" and (fetch == "ssl_fc_sni") != bool(self._bind.tls):
-            return NEVER  # the hello is among the received bytes only where TLS is passed on
+            return NEVER  # HAProxy sees the raw ClientHello only with TLS passthrough
         for pattern in values if match == "reg" else ():
             count_groups(pattern)
             if found["lower"] and not ignores_case and pattern != pattern.lower():
                 raise UntestableError("kubevip cannot test this in this way")
         if found["lower"] and not ignores_case:
-            values, ignores_case = [it for it in values if it == it.lower()], True
+            values = [it for it in values if it == it.lower()]
+            ignores_case = True
         if match == "found":
             values = [""]
         if (of == "field") != bool(field) or (of in ("source", "method") and match != "str"):
@@ -208,13 +216,15 @@ class Conditions:
             texts = [it.replace("?", "") for it in values] if match == "reg" else values
             self._check_paths(texts, line, is_exact=fetch == "path" or match == "beg")
         if field.lower() == "host":
-            of, field = "host", ""
+            of = "host"
+            field = ""
         test = Test(of=of, field=field, match=MATCHES[match], values=tuple(values), ignores_case=ignores_case)
         return [(test,)] if values else NEVER
 
     def _read_patterns(self, words: list[str], match: str, line: Statement) -> tuple[str, bool, list[str]]:
         """Return the way to match, whether case is ignored, and the values."""
-        ignores_case, values = False, list[str]()
+        ignores_case = False
+        values = list[str]()
         while words and words[0].startswith("-") and (flag := words.pop(0)) != "--":
             if flag == "-i" and not values:
                 ignores_case = True
@@ -231,7 +241,7 @@ class Conditions:
             text = read_file(Path(".", path).absolute()).text
         except ConfigError:
             raise UntestableError("the file of its values cannot be read") from None
-        self._draft.remark(Fate.CHANGED, line, "the values of this file are copied")
+        self._draft.remark(RemarkKind.CHANGED, line, "the values of this file are copied")
         return [it.lstrip() for it in text.split("\n") if it.strip() and not it.startswith("#")]
 
     def _holds(self, fetch: str, match: str, values: list[str]) -> bool:
@@ -246,7 +256,9 @@ class Conditions:
     def _check_paths(self, values: list[str], line: Statement, *, is_exact: bool) -> None:
         if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
             raise UntestableError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
-        self._draft.remark(Fate.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule")
+        self._draft.remark(
+            RemarkKind.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule"
+        )
 
 
 def _read_hello(match: str, values: list[str]) -> Condition:

@@ -1,4 +1,4 @@
-"""The bytes that HAProxy's checks send, and the answers that they accept (src/tcpcheck.c of HAProxy 2.6)."""
+"""Builds the requests that HAProxy's checks send, and the responses that they accept (HAProxy 2.6, src/tcpcheck.c)."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def _is_pattern(text: str) -> bool:
 
 
 def read_dialogue(option: Statement, lines: Sequence[Statement], draft: Draft) -> Section:
-    """Return the keys of any other check. `lines` are the steps of `option tcp-check`."""
+    """Return the keys of a check that does not use HTTP. `lines` are the steps of `option tcp-check`."""
     steps = _read_steps(lines, draft) if option.word(1) == "tcp-check" else _list_protocol_steps(option, draft)
     return {**steps[0], "then": steps[1:]} if steps else {}
 
@@ -130,7 +130,8 @@ def _read_steps(lines: Sequence[Statement], draft: Draft) -> list[Section]:
 
 
 def _list_protocol_steps(option: Statement, draft: Draft) -> list[Section]:
-    kind, user = option.word(1), option.word(3).encode() if option.word(2) == "user" else b""
+    kind = option.word(1)
+    user = option.word(3).encode() if option.word(2) == "user" else b""
     if kind == "ssl-hello-chk":  # any record of a handshake or of an alert will do
         return [{"sendHex": _make_hello().hex(), "expectPattern": r"(?s)^[\x15\x16]...."}]
     if kind == "redis-check":
@@ -154,7 +155,7 @@ def _list_protocol_steps(option: Statement, draft: Draft) -> list[Section]:
 
 
 def _make_hello() -> bytes:
-    """Return a ClientHello of SSL 3.0 without extensions (RFC 6101 5.6.1.2). HAProxy has the time in its random."""
+    """Return an SSL 3.0 ClientHello without extensions (RFC 6101 5.6.1.2). HAProxy's also contains the time."""
     ciphers = b"".join(struct.pack("!H", it) for it in (*range(0x01, 0x1C), *range(0x2F, 0x3B)))
     hello = b"\3\0" + bytes(4) + 2 * b"HAPROXYSSLCHK\n" + b"\0" + struct.pack("!H", len(ciphers)) + ciphers + b"\1\0"
     message = struct.pack("!I", 1 << 24 | len(hello)) + hello

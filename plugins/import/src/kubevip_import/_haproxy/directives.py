@@ -1,7 +1,7 @@
-"""Names the directives that the import accepts. Any other is lost, whatever the readers would make of it.
+"""Lists the directives that the import accepts. Any other directive is reported as lost.
 
-Each is listed by its own words, as in HAProxy 2.6's configuration manual. A test writes the directives of proxies into
-files, and lets HAProxy judge their import.
+The names are those of the HAProxy 2.6 configuration manual. A test generates files with the proxy directives, and
+compares the imported result with the behaviour of a real HAProxy.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ HARMLESS = {
     ),
 }
 
-#: Directives that have an effect only together with others. Where no reader asked for one, it had none.
+#: Directives that have an effect only together with others. If no reader looked one up, it had no effect.
 _DEPENDENT = (
     *_split("mode, maxconn, retries, acl, errorfile, tcp-request inspect-delay, default-server, balance, http-reuse"),
     *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "http-check", "tcp-check", "stats")),
@@ -97,7 +97,7 @@ GLOBAL_LEFT_OUT = {
     ),
 }
 
-#: Today's words for those that HAProxy 2.1 removed. `reqadd` and `rspadd` take "Name: value" as one word.
+#: The replacements for directives that HAProxy 2.1 removed. `reqadd` and `rspadd` take "Name: value" as one word.
 RENAMED = {
     "contimeout": "timeout connect",
     "clitimeout": "timeout client",

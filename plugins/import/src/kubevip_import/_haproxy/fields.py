@@ -1,4 +1,4 @@
-"""Converts the rules that set, add and delete header fields."""
+"""Converts the rules that set, add and delete HTTP headers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
-from kubevip_import._draft import Fate, without_empty
+from kubevip_import._draft import RemarkKind, without_empty
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 #: HAProxy's ways to write the client's address.
 _CLIENT = ("%[src]", "%ci")
-#: The fields that kubevip writes by itself, each with a pattern for HAProxy's ways to write the same value.
+#: The headers that kubevip sets automatically, each with a pattern for HAProxy's equivalent expressions.
 _FORWARDED = {
     "x-forwarded-for": "|".join(map(re.escape, _CLIENT)),
     "x-forwarded-host": r"%\[(req\.)?hdr\([Hh]ost\)\]",
@@ -27,40 +27,41 @@ _FORWARDED = {
 
 
 @define
-class Fields:
-    """The changes to a message's fields. kubevip first removes fields, then sets them, then adds them.
+class HeaderChanges:
+    """The changes to the headers of a message. kubevip first removes headers, then sets them, then adds them.
 
-    `port` is the one that clients come to. `needs_own_fields` is set when a rule writes a fact about the client, which
-    kubevip does only for clients that it does not trust.
+    `port` is the port that clients connect to. `needs_client_headers` is set when a rule writes information about the
+    client, because kubevip writes such headers only for clients that are not trusted proxies.
     """
 
     port: int
-    needs_own_fields: bool = False
+    needs_client_headers: bool = False
     _removed: dict[str, str] = field(factory=dict[str, str])
     _set: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
     _added: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
     _of_client: dict[str, str] = field(factory=dict[str, str])
 
     def apply(self, line: Statement, words: Sequence[str], draft: Draft) -> None:
-        """Do what the action of a rule does, after all earlier ones."""
+        """Apply the action of one rule on top of the earlier rules."""
         action, name, value = (*words[1:], "", "")[:3]
-        key, value = name.lower(), str(self.port) if value in ("%[dst_port]", "%fp") else value
+        key = name.lower()
+        value = str(self.port) if value in ("%[dst_port]", "%fp") else value
         if len(words) != (3 if action == "del-header" else 4):
-            draft.lose(line, "kubevip finds a field by its whole name")
+            draft.lose(line, "kubevip finds a header by its whole name")
         elif words[0] == "http-request" and re.fullmatch(_FORWARDED.get(key, "(?!)"), value):
             self._forget(key)
-            self.needs_own_fields = True
-            draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+            self.needs_client_headers = True
+            draft.remark(RemarkKind.CHANGED, line, "kubevip sets this header itself")
         elif words[0] == "http-request" and action == "del-header" and key == "x-forwarded-for":
-            self.needs_own_fields = True
-            draft.remark(Fate.CHANGED, line, "kubevip sets this field itself")
+            self.needs_client_headers = True
+            draft.remark(RemarkKind.CHANGED, line, "kubevip sets this header itself")
         elif words[0] == "http-request" and value in _CLIENT:
             self._set_to_client(name)
             if action == "add-header":
-                draft.remark(Fate.CHANGED, line, "a client's own header of this name is replaced")
+                draft.remark(RemarkKind.CHANGED, line, "a client's own header of this name is replaced")
         elif key in ("connection", "keep-alive", "proxy-connection"):
             if action == "del-header" or key != "connection" or value.lower() == "keep-alive":
-                draft.remark(Fate.LEFT_OUT, line, "kubevip writes this field for each connection")
+                draft.remark(RemarkKind.LEFT_OUT, line, "kubevip writes this header for each connection")
             else:
                 draft.lose(line, "kubevip writes this header itself; see `reuseConnections` and `keepAliveTimeout`")
         elif "%" in value and not line.written:
@@ -74,26 +75,26 @@ class Fields:
         elif key not in self._added:
             self._added[key] = name, value
         elif key == "set-cookie":
-            draft.lose(line, "kubevip adds one field of each name")
+            draft.lose(line, "kubevip adds one header of each name")
         else:
             self._added[key] = name, f"{self._added[key][1]}, {value}"
-            draft.remark(Fate.CHANGED, line, "fields of one name are joined by commas")
+            draft.remark(RemarkKind.CHANGED, line, "headers of one name are joined by commas")
 
     def apply_forwardfor(self, line: Statement, draft: Draft) -> None:
         """Do what `option forwardfor` does."""
         name = dict(pairwise(line.words)).get("header", "x-forwarded-for")
         if name.lower() == "x-forwarded-for":
-            draft.remark(Fate.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
+            draft.remark(RemarkKind.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
         elif "if-none" in line.words:
             draft.lose(line, "kubevip sets this header in every request; see `requestHeaders.clientAddress`")
         else:
             self._set_to_client(name)
-            draft.remark(Fate.CHANGED, line, "every request gets this header, and a client's own is replaced")
+            draft.remark(RemarkKind.CHANGED, line, "every request gets this header, and a client's own is replaced")
 
     def _set_to_client(self, name: str) -> None:
         self._forget(name.lower())
         self._of_client[name.lower()] = name
-        self.needs_own_fields = True
+        self.needs_client_headers = True
 
     def write(self) -> Section:
         """Return the value of `requestHeaders` or `responseHeaders`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, Format
+from kubevip_import._draft import Format, RemarkKind
 from kubevip_import._haproxy.balancers import Balancer
 from kubevip_import._haproxy.binds import read_binds
 from kubevip_import._haproxy.directives import GLOBAL_LEFT_OUT, LEFT_OUT
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from kubevip_import._files import File
     from kubevip_import._haproxy.proxies import Proxy
 
-_SIGNS = re.compile(r"^[ \t]*((global|defaults)[ \t]*(#.*)?$|(frontend|backend|listen)[ \t]+[\w.:-]+\s)", re.MULTILINE)
+_SIGNATURE = re.compile(
+    r"^[ \t]*((global|defaults)[ \t]*(#.*)?$|(frontend|backend|listen)[ \t]+[\w.:-]+\s)", re.MULTILINE
+)
 #: Directives by which a proxy serves clients.
 _SERVING = (
     *("server", "server-template", "dispatch", "transparent", "option transparent", "monitor-uri", "redirect"),
@@ -52,14 +54,14 @@ def convert(files: Sequence[File], draft: Draft) -> None:
             if balancer := Balancer(frontend, bind, settings, draft, is_http=is_http).write(targets):
                 draft.add_balancer(frontend.name + (f"-{bind.port}" if len(binds) > 1 else ""), balancer, bind.line)
     for proxy in (it for it in unused if it not in used):
-        draft.drop(Fate.LEFT_OUT, proxy.section, unused[proxy])
+        draft.drop(RemarkKind.LEFT_OUT, proxy.section, unused[proxy])
     for section in resolvers:
-        draft.drop(Fate.CHANGED, section, "kubevip asks this machine's name servers")
+        draft.drop(RemarkKind.CHANGED, section, "kubevip asks this machine's name servers")
     for line in root.walk():
         if line.begins("mode") and line.word(1) not in ("tcp", "http"):
             draft.lose(line, "kubevip has the modes tcp and http")
         if line.is_handled and _VARIABLE.search(" ".join(line.words)) and not line.begins("log", "stats"):
-            draft.remark(Fate.LOST, line, "kubevip reads no variables of the environment; write the value")
+            draft.remark(RemarkKind.LOST, line, "kubevip reads no variables of the environment; write the value")
     draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
     draft.drop_the_rest(root, LEFT_OUT)
 
@@ -70,4 +72,4 @@ def _is_only_for_statistics(frontend: Proxy, backends: Iterable[Proxy]) -> bool:
     return has_statistics and all(it is frontend for it in backends) and not any(it.begins(*_SERVING) for it in lines)
 
 
-HAPROXY = Format(name="HAProxy", recognizes=lambda text: bool(_SIGNS.search(text)), convert=convert)
+HAPROXY = Format(name="HAProxy", recognizes=lambda text: bool(_SIGNATURE.search(text)), convert=convert)

@@ -52,7 +52,7 @@ def read_rewrites(action: Sequence[str]) -> list[Section]:
 
 
 def _keeps_query(pattern: str, to: str) -> bool:
-    """Return whether a rewrite of the whole URI only exchanges a plain beginning."""
+    """Return whether a rewrite of the whole URI only replaces a literal prefix, and so keeps the query."""
     return bool(_BEGINNING.fullmatch(pattern) and re.fullmatch(r"[^\\]*\\1", to))
 
 
@@ -68,7 +68,8 @@ def _read_new_path(text: str) -> list[Section]:
 
 def _read_regsub(pattern: str, replacement: str, flags: str) -> Section:
     """Return the rewrite for `regsub`, which replaces only the match: further groups keep the text around it."""
-    groups, mode = count_groups(pattern), "(?i)" if "i" in flags else ""
+    groups = count_groups(pattern)
+    mode = "(?i)" if "i" in flags else ""
     if pattern.startswith("^") and "|" not in pattern and groups < 9:
         return _write(f"{mode}{pattern}(.*)", rf"{replacement}\{groups + 1}")
     if "g" in flags or groups > 7 or re.search(r"\\[0-9]", pattern):

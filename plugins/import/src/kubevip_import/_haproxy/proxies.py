@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 
 @frozen(eq=False)
 class Proxy:
-    """A `frontend`, `backend` or `listen`.
+    """A `frontend`, `backend` or `listen` section.
 
-    It has the lines that a reader may keep, those of the defaults first. Lines of which there may be thousands stand
-    apart from `settings`, so that looking one of those up stays quick: the `rules` for requests, and the `servers`.
+    It holds the lines that a reader may convert, beginning with those of its defaults. `rules` and `servers` can have
+    thousands of lines, so they are separate from `settings` to keep lookups in `settings` fast.
     """
 
     section: Statement
@@ -48,7 +48,9 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
     proxies: dict[tuple[str, ...], Proxy] = {}
     defaults: dict[str, list[Statement]] = {}
     for section in root.take("defaults", *PROXIES):
-        parent = section.words[-1] if "from" in section.words else None if section.begins("defaults") else ""
+        parent = None if section.begins("defaults") else ""
+        if "from" in section.words:
+            parent = section.words[-1]
         lines = [*(defaults.get(parent, []) if parent is not None else []), *section.children]
         if section.begins("defaults"):
             defaults[""] = defaults[section.word(1)] = lines
@@ -65,14 +67,14 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
 def _make_proxy(section: Statement, lines: list[Statement]) -> Proxy:
     servers = [it for it in lines if it.word(0) in ("server", "default-server")]
     kept = [it for it in lines if it.word(0) not in ("server", "default-server") and _is_kept(it)]
-    kept.sort(
-        key=lambda it: it.written[:1] in (("reqadd",), ("reqrep",), ("rspadd",))
-    )  # they ran after all other rules
+    # HAProxy ran these old directives after all other rules.
+    kept.sort(key=lambda it: it.written[:1] in (("reqadd",), ("reqrep",), ("rspadd",)))
     settings, rules = (Statement(section.words, section.file, section.line) for _ in range(2))
     for line in kept:
-        (rules if line.word(0) in ("acl", "use_backend", "http-request", "redirect") else settings).children.append(
-            line
-        )
+        if line.word(0) in ("acl", "use_backend", "http-request", "redirect"):
+            rules.children.append(line)
+        else:
+            settings.children.append(line)
     return Proxy(section, settings, rules, servers)
 
 

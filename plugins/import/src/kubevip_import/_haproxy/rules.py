@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
-from kubevip_import._draft import Fate
-from kubevip_import._haproxy.answers import Answers
+from kubevip_import._draft import RemarkKind
+from kubevip_import._haproxy.answers import LocalResponses
 from kubevip_import._haproxy.conditions import (
     ALWAYS,
     HELLO,
@@ -23,7 +23,7 @@ from kubevip_import._haproxy.conditions import (
     opposite,
     split_rule,
 )
-from kubevip_import._haproxy.fields import Fields
+from kubevip_import._haproxy.fields import HeaderChanges
 from kubevip_import._haproxy.patterns import REWRITE_ACTIONS, read_rewrites
 from kubevip_import._haproxy.sources import read_rejected
 from kubevip_import._haproxy.syntax import UntestableError
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.proxies import Proxy
     from kubevip_import._statement import Statement
 
-_FIELD_ACTIONS = ("set-header", "add-header", "del-header")
+_HEADER_ACTIONS = ("set-header", "add-header", "del-header")
 _MAX_CONDITIONAL_REWRITES = 3  # of one proxy; each doubles the routes
 _PATH = ":path"  # among the names of changed headers
 
 
 @frozen(kw_only=True)
 class Route:
-    """What happens to a request, or a connection, for which all tests hold: a backend gets it, or it is answered."""
+    """What happens to a request or connection that passes all tests: it goes to a backend, or gets a local response."""
 
     line: Statement
     tests: tuple[Test, ...]
@@ -54,12 +54,15 @@ class Route:
 
 
 class Rules:
-    """The rules that the clients of one port meet."""
+    """The rules that apply to the clients of one port."""
 
     def __init__(self, frontend: Proxy, bind: Bind, draft: Draft, *, is_http: bool) -> None:
-        self._frontend, self._bind, self._draft, self._is_http = frontend, bind, draft, is_http
+        self._frontend = frontend
+        self._bind = bind
+        self._draft = draft
+        self._is_http = is_http
         self._conditions = {frontend: Conditions(frontend, bind, draft)}
-        self._field_rules: dict[Proxy, list[Statement]] = {}
+        self._header_rules: dict[Proxy, list[Statement]] = {}
         self._rewrites: dict[Proxy, list[tuple[Condition, list[Section]]]] = {}
         self._own_routes: dict[Proxy, list[Route]] = {}
 
@@ -68,26 +71,27 @@ class Rules:
         return read_rejected(proxy, self._conditions_of(proxy), self._draft, is_frontend=proxy is self._frontend)
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
-        """Return the routes, up to the first that takes everything; `targets` has the backend of each rule."""
+        """Return the routes up to the first catch-all route. `targets` maps each rule to its backend."""
         routes = [*self._list_monitors(), *self._list_answers(self._frontend)] if self._is_http else []
         for line, backend in targets.items():
             if backend not in self._own_routes:
                 self._own_routes[backend] = self._list_own_routes(backend, line)
-            with self._or_lose(line):
+            with self._report_untestable(line):
                 condition = self._read(self._frontend, line) if line.begins("use_backend") else ALWAYS
                 routes += [route for tests in condition for route in self._lead_to(backend, tests, line)]
         return routes[: next((at + 1 for at, it in enumerate(routes) if not it.tests), None)]
 
-    def read_fields(self, backend: Proxy) -> tuple[Fields, Fields]:
-        """Return what happens to the fields of requests for a backend, and to those of its responses."""
-        requests, responses = Fields(self._bind.port), Fields(self._bind.port)
+    def read_header_changes(self, backend: Proxy) -> tuple[HeaderChanges, HeaderChanges]:
+        """Return the header changes for the requests to a backend, and for its responses."""
+        requests = HeaderChanges(self._bind.port)
+        responses = HeaderChanges(self._bind.port)
         proxies = list(dict.fromkeys((self._frontend, backend)))
-        for line in dict.fromkeys(line for it in proxies for line in self._field_rules.get(it, ())):
+        for line in dict.fromkeys(line for it in proxies for line in self._header_rules.get(it, ())):
             requests.apply(line, split_rule(line)[0], self._draft)
         for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
             requests.apply_forwardfor(line, self._draft)
         for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
-            with self._or_lose(line):
+            with self._report_untestable(line):
                 if _is_applied(self._conditions_of(proxy).read(line)):
                     responses.apply(line, split_rule(line)[0], self._draft)
         return requests, responses
@@ -95,10 +99,12 @@ class Rules:
     def _list_monitors(self) -> Iterator[Route]:
         if line := self._frontend.settings.last("monitor-uri"):
             test = Test(of="path", match="is", values=(line.word(1),))
-            with self._or_lose(line):
+            with self._report_untestable(line):
                 if not line.word(1).startswith("/") or "?" in line.word(1):
                     raise UntestableError("expected a path")
-                yield Route(line=line, tests=(test,), answer=Answers([self._frontend], self._draft).read_error(200))
+                yield Route(
+                    line=line, tests=(test,), answer=LocalResponses([self._frontend], self._draft).read_error(200)
+                )
 
     def _lead_to(self, backend: Proxy, tests: tuple[Test, ...], line: Statement) -> Iterator[Route]:
         """Yield the routes of requests that pass some tests and are then given to a backend."""
@@ -107,14 +113,17 @@ class Rules:
         if backend.has_servers or not self._is_http:
             yield from self._add_rewrites(Route(line=line, tests=tests, backend=backend), backend)
         else:
-            yield Route(line=line, tests=tests, answer=Answers([self._frontend, backend], self._draft).read_error(503))
+            yield Route(
+                line=line, tests=tests, answer=LocalResponses([self._frontend, backend], self._draft).read_error(503)
+            )
 
     def _add_rewrites(self, route: Route, backend: Proxy) -> list[Route]:
-        """Return a route for each choice among the rewrites of the frontend and a backend; the most rewrites first."""
+        """Return a route for each combination of the conditional rewrites. Routes with more rewrites come first."""
         routes = [route]
         for proxy in dict.fromkeys((self._frontend, backend)):
             for condition, rewrites in self._rewrites.get(proxy, ()):
-                before, routes = routes, list[Route]()
+                before = routes
+                routes = list[Route]()
                 for plain in before:
                     joined = all_of([[plain.tests], condition])
                     routes += [evolve(plain, tests=it, rewrites=(*plain.rewrites, *rewrites)) for it in joined]
@@ -134,19 +143,21 @@ class Rules:
         return refusals + self._list_answers(backend)
 
     def _list_answers(self, proxy: Proxy) -> list[Route]:
-        """Return the routes for the rules of a proxy that answer; keep the rules for fields for `read_fields`."""
-        answers, routes = Answers([self._frontend, proxy], self._draft), list[Route]()
-        self._field_rules[proxy] = []
+        """Return the routes for a proxy's rules that respond locally. Save its header rules and rewrites for later."""
+        answers = LocalResponses([self._frontend, proxy], self._draft)
+        routes = list[Route]()
+        self._header_rules[proxy] = []
         self._rewrites[proxy] = []
         for stage in ("http-request", "redirect"):
             undecided = ALWAYS  # `allow` skips the later rules of its stage
             for line in proxy.rules.take(stage):
-                with self._or_lose(line):
-                    action, condition = split_rule(line)[0], all_of([undecided, self._read(proxy, line)])
+                with self._report_untestable(line):
+                    action = split_rule(line)[0]
+                    condition = all_of([undecided, self._read(proxy, line)])
                     if action == ("http-request", "allow"):
                         undecided = all_of([undecided, opposite(self._read(proxy, line))])
-                    elif line.word(1) in _FIELD_ACTIONS:
-                        self._field_rules[proxy] += [line] if _is_applied(condition) else []
+                    elif line.word(1) in _HEADER_ACTIONS:
+                        self._header_rules[proxy] += [line] if _is_applied(condition) else []
                     elif condition and line.word(1) in REWRITE_ACTIONS:
                         self._note_rewrite(proxy, action, condition)
                     elif condition:
@@ -160,24 +171,24 @@ class Rules:
         return routes
 
     def _list_statistics(self, proxy: Proxy) -> list[Route]:
-        """Refuse the path of HAProxy's page of statistics: no backend has seen its requests so far."""
+        """Refuse requests for HAProxy's statistics page, because these requests never reached a backend before."""
         line = proxy.settings.last("stats uri") or proxy.settings.last("stats enable", "stats auth")
         if line is None:
             return []
         path, mark, query = (line.word(2) if line.begins("stats uri") else "/haproxy?stats").partition("?")
         if not path.startswith("/"):
-            self._draft.remark(Fate.LEFT_OUT, line, "no path begins like this, so HAProxy never shows the page")
+            self._draft.remark(RemarkKind.LEFT_OUT, line, "no path begins like this, so HAProxy never shows the page")
             return []
-        self._draft.remark(Fate.CHANGED, line, "requests for this page are refused; see observers.web")
+        self._draft.remark(RemarkKind.CHANGED, line, "requests for this page are refused; see observers.web")
         tests = [Test(of="path", match="is" if mark else "begins", values=(path,))]
         tests += [Test(of="query", match="begins", values=(query,))] if mark else []
         tests.append(Test(of="method", match="is", values=("GET", "HEAD", "POST")))
         return [Route(line=line, tests=tuple(tests), answer={"status": 403})]
 
     def _list_changed(self, proxy: Proxy) -> set[str]:
-        """Return the names of the fields that the rules so far change, in lower case; `_PATH` after a rewrite."""
+        """Return the lower-case names of the headers that earlier rules change, plus `_PATH` after a rewrite."""
         proxies = (self._frontend, proxy)
-        names = {it.word(2).lower() for own in proxies for it in self._field_rules.get(own, ())}
+        names = {it.word(2).lower() for own in proxies for it in self._header_rules.get(own, ())}
         return names | {_PATH for own in proxies if self._rewrites.get(own)}
 
     def _read(self, proxy: Proxy, line: Statement) -> Condition:
@@ -199,11 +210,11 @@ class Rules:
         return self._conditions[proxy]
 
     @contextlib.contextmanager
-    def _or_lose(self, line: Statement) -> Generator[None]:
+    def _report_untestable(self, line: Statement) -> Generator[None]:
         try:
             yield
         except UntestableError as error:
-            self._draft.remark(Fate.LOST, line, str(error))
+            self._draft.remark(RemarkKind.LOST, line, str(error))
 
 
 def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -> dict[Statement, Proxy]:
@@ -221,7 +232,7 @@ def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -
 
 
 def _without_hello(tests: tuple[Test, ...]) -> tuple[Test, ...]:
-    """Return the tests without the one for a hello, if another one needs a server name, which only a hello has."""
+    """Drop the test for a TLS ClientHello if another test needs a server name, which implies a ClientHello."""
     has_name = any(it.of == "serverName" and not it.is_negated for it in tests)
     return tuple(it for it in tests if it != HELLO) if has_name else tests
 
@@ -233,7 +244,7 @@ def _is_refused(test: Test) -> bool:
 
 
 def _is_applied(condition: Condition) -> bool:
-    """Return whether a rule for fields applies to all messages, rather than to none."""
+    """Return True if a header rule applies to all messages, and False if it applies to none."""
     if condition and condition != ALWAYS:
-        raise UntestableError("kubevip changes fields without conditions")
+        raise UntestableError("kubevip changes headers without conditions")
     return bool(condition)

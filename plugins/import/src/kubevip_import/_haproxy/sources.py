@@ -56,7 +56,7 @@ def list_allowed(rejected: Condition) -> list[str]:
 
 
 def _list_allowed(rejected: Condition, address: type[IPv4Address | IPv6Address], bits: int) -> Iterator[str]:
-    """Cut one family's addresses at each edge of a network, and judge each piece by its first address."""
+    """Split one family's address space at every network boundary, and test each range by its first address."""
     edges = {test: _list_edges(test, bits) for tests in rejected for test in tests}
 
     def is_allowed(number: int) -> bool:

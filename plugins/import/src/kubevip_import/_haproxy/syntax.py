@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 from kubevip_import._haproxy.directives import RENAMED
 from kubevip_import._statement import Statement
 
@@ -38,7 +38,7 @@ _ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t", **{f"\\{it}": it for it in " 
 #: The two words of a `reqrep` whose first group keeps the method, and whose second keeps the rest of the line.
 _OLD_REWRITE = re.compile(r"\^\(\[\^ :?\][*+](?:\) | (?P<slash>/)\))(?P<pattern>\S*)\n\\1(?(slash)| )(?P<to>\S*)\\2")
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
-_LONGEST_SECONDS = 24 * 86400  # HAProxy takes no longer time, and kubevip has no word for "for ever"
+_LONGEST_SECONDS = 24 * 86400  # HAProxy's maximum; it stands in for "never", which kubevip lacks
 
 
 class UntestableError(Exception):
@@ -46,7 +46,7 @@ class UntestableError(Exception):
 
 
 def read_sections(files: Iterable[File]) -> Statement:
-    """Return a statement whose children are the sections of all files; lines before any section stand beside them."""
+    """Return a statement whose children are the sections of all files, and any lines before the first section."""
     root = block = Statement(())
     for file in files:
         for number, line in enumerate(file.text.split("\n"), 1):
@@ -62,11 +62,12 @@ def read_sections(files: Iterable[File]) -> Statement:
 
 
 def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> Statement:
-    """Return a copy of a line that has its options as lines, from the word at `start` on.
+    """Return a copy of a line whose children are its options, beginning with the word at `start`.
 
-    :param arguments: how many words follow each option; none follow an unknown one.
+    :param arguments: the number of arguments of each option. An unknown option has none.
     """
-    copy, words = Statement(line.words, line.file, line.line), iter(line.words[start:])
+    copy = Statement(line.words, line.file, line.line)
+    words = iter(line.words[start:])
     for word in words:
         option = (word, *(next(words, "") for _ in range(arguments.get(word, 0))))
         copy.children.append(Statement(option, line.file, line.line))
@@ -85,16 +86,17 @@ def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
         return None
     if found := re.fullmatch(r"([0-9]{1,10})(?:(us|ms|s|m|h|d)[a-z]*)?", statement.words[-1]):  # 15min is 15m
         return round(int(found[1]) * _UNITS[found[2] or ""], 6) or None
-    draft.remark(Fate.LOST, statement, "expected a time like 5s")
+    draft.remark(RemarkKind.LOST, statement, "expected a time like 5s")
     return None
 
 
 def _modernize(line: Statement) -> Statement:
-    """Return a line in today's words."""
+    """Translate a removed directive into the current syntax."""
     if line.begins("option forceclose"):
         return Statement(("option", "httpclose"), line.file, line.line, written=line.words)
     if line.begins("reqrep") and (found := _OLD_REWRITE.fullmatch("\n".join(line.words[1:3]))):
-        pattern, to = found["slash"] or "", f"{found['slash'] or ''}{found['to']}"
+        pattern = found["slash"] or ""
+        to = f"{found['slash'] or ''}{found['to']}"
         words = ("http-request", "replace-uri", f"^{pattern}{found['pattern']}", rf"{to}\1", *line.words[3:])
         return Statement(words, line.file, line.line, written=line.words)
     if line.word(0) not in RENAMED:

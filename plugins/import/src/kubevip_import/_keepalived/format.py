@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from attrs import evolve, frozen
 
-from kubevip_import._draft import Draft, Fate, Format, make_name
+from kubevip_import._draft import Draft, Format, RemarkKind, make_name
 from kubevip_import._keepalived.directives import GLOBAL_LEFT_OUT, LEFT_OUT
 from kubevip_import._keepalived.instances import convert_instances
 from kubevip_import._keepalived.syntax import TOP_LEVEL, Reader
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Section
     from kubevip_import._files import File
 
-_SIGNS = re.compile(rf"^[ \t]*(@\S+[ \t]+)?({'|'.join(TOP_LEVEL)}|include[rmwba]?)[\s{{]", re.MULTILINE)
-_MOST_MACHINES = 16
+_SIGNATURE = re.compile(rf"^[ \t]*(@\S+[ \t]+)?({'|'.join(TOP_LEVEL)}|include[rmwba]?)[\s{{]", re.MULTILINE)
+_MAX_MACHINES = 16
 
 
 @frozen
 class _Machine:
-    """The result for one machine. `sources` has the address that it sends from, by election."""
+    """The result for one machine. `sources` maps each election to the machine's source address."""
 
     name: str
     file: str
@@ -45,7 +45,7 @@ def convert(files: Sequence[File], draft: Draft) -> None:
         reader = Reader(file.machine, own)
         reader.read(file)
         machines.append(_Machine(name, file.name, own, _convert_machine(reader.root, own, group_names)))
-    # Where the machines differ, the one with the highest priority counts: only its preemption has an effect.
+    # Where the machines differ, the one with the highest priority wins, because only its preemption has an effect.
     first, *others = sorted(machines, key=lambda it: -max(_priorities(it.draft), default=0))
     draft.sections |= deepcopy(first.draft.sections)
     for machine in others:
@@ -66,7 +66,7 @@ def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int,
     convert_virtual_servers(root, draft)
     for block in (settings, *root.take("vrrp_instance")) if not draft.sections["loadBalancers"] else ():
         for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
-            draft.remark(Fate.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
+            draft.remark(RemarkKind.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
     draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
     for block in root.take("global_defs"):
         block.children = []
@@ -79,7 +79,7 @@ def _list_machines(files: Sequence[File], draft: Draft) -> Iterator[tuple[File, 
     readers = [Reader(file.machine, Draft()) for file in files]
     for reader, file in zip(readers, files, strict=True):
         reader.read(file)
-    if len(files) == 1 and not files[0].machine and 1 <= len(readers[0].machines) <= _MOST_MACHINES:
+    if len(files) == 1 and not files[0].machine and 1 <= len(readers[0].machines) <= _MAX_MACHINES:
         yield from ((evolve(files[0], machine=name), make_name(name)) for name in readers[0].machines)
         return
     router_ids = ["".join(it.value("router_id") for it in reader.root.take("global_defs")) for reader in readers]
@@ -110,13 +110,16 @@ def _list_members(election: str, machines: Sequence[_Machine]) -> list[Section]:
 
 
 def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -> None:
-    """Add one machine's keys to those of the machines before; remark on every difference that remains."""
+    """Merge one machine's keys into those of the earlier machines, and add a remark for each remaining difference."""
     for key in {**ours, **theirs}:
-        known, value = cast("Any", ours.get(key)), cast("Any", theirs.get(key))
+        known = cast("Any", ours.get(key))
+        value = cast("Any", theirs.get(key))
         if known is None or value is None:
             ours[key] = known or value
             if key != "interface":
-                draft.remark(Fate.LOST, Statement((f"{path}.{key}",), file), "only some machines have this; all get it")
+                draft.remark(
+                    RemarkKind.LOST, Statement((f"{path}.{key}",), file), "only some machines have this; all get it"
+                )
         elif key == "routers" and [it["id"] for it in known] == [it["id"] for it in value]:
             for index, router in enumerate(value):
                 _merge(known[index], router, f"{path}.routers[{index}]", file, draft)
@@ -129,18 +132,20 @@ def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -
             if key == "interface":
                 ours[key] = "auto"
                 draft.remark(
-                    Fate.CHANGED, difference, "the machines' devices differ, so each finds its own by the subnet"
+                    RemarkKind.CHANGED,
+                    difference,
+                    "the machines' interfaces differ, so each finds its own by the subnet",
                 )
             else:
-                fate = Fate.CHANGED if key == "failBack" and _is_always_first(ours) else Fate.LOST
+                kind = RemarkKind.CHANGED if key == "failBack" and _is_always_first(ours) else RemarkKind.LOST
                 draft.remark(
-                    fate, difference, "this differs between the machines; that of the highest priority is kept"
+                    kind, difference, "this differs between the machines; that of the highest priority is kept"
                 )
 
 
 def _is_always_first(group: Section) -> bool:
-    """Return whether no weight can lift another machine above the first, whose preemption then counts alone."""
+    """Return whether no check weight can raise another machine above the first, so only its preemption matters."""
     return not any("weight" in it for it in group.get("healthCheck", ()))
 
 
-KEEPALIVED = Format(name="keepalived", recognizes=lambda text: bool(_SIGNS.search(text)), convert=convert)
+KEEPALIVED = Format(name="keepalived", recognizes=lambda text: bool(_SIGNATURE.search(text)), convert=convert)

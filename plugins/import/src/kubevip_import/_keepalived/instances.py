@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import why_unusable
-from kubevip_import._draft import Fate, make_name, parse_address, without_empty, write_duration
+from kubevip_import._draft import RemarkKind, make_name, parse_address, without_empty, write_duration
 from kubevip_import._keepalived.routes import read_routes
 from kubevip_import._keepalived.scripts import Scripts, check_link
 
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
-_DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
+_INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 #: The options of an address that change nothing for its clients.
 _PLAIN_OPTIONS = re.compile(r"((dev|label|brd|broadcast) \S+ |scope (global|link) |no_track |-nodad )*")
 
 
 @frozen(kw_only=True)
 class _Instance:
-    """A `vrrp_instance`. `shared` has the keys that a sync group needs alike in all its instances."""
+    """A `vrrp_instance`. `shared` has the keys that must be equal in all instances of a sync group."""
 
     block: Statement
     router: Section
@@ -48,7 +48,8 @@ def convert_instances(
     :param settings: the lines of `global_defs`.
     :param group_names: the names that other machines' files gave, by router ID and IP version; new ones are added.
     """
-    scripts, sources = Scripts(root, settings, draft), dict[str, str]()
+    scripts = Scripts(root, settings, draft)
+    sources = dict[str, str]()
     for head, blocks in _list_groups(root, draft):
         instances = [it for block in blocks if (it := _read_instance(block, settings, draft))]
         if not instances:
@@ -59,9 +60,9 @@ def convert_instances(
         shared = _read_shared(instances, draft)
         _add_vips(name, instances, draft)
         owners = list(dict.fromkeys([head, *(it.block for it in instances)]))
-        devices = {it.get("interface") for one in instances for it in (one.router, *one.listed, *one.excluded)}
-        checks, shared["priority"] = scripts.convert_checks(owners, shared["priority"], devices)
-        needed = dict.fromkeys(name for it in instances for name in it.route_interfaces if name not in devices)
+        interfaces = {it.get("interface") for one in instances for it in (one.router, *one.listed, *one.excluded)}
+        checks, shared["priority"] = scripts.convert_checks(owners, shared["priority"], interfaces)
+        needed = dict.fromkeys(name for it in instances for name in it.route_interfaces if name not in interfaces)
         checks += [it for it in map(check_link, needed) if it not in checks]
         group = {"election": name, "failBack": shared.pop("failBack"), "healthCheck": checks}
         if any("weight" not in it for it in checks):  # keepalived's state FAULT
@@ -77,19 +78,21 @@ def convert_instances(
 
 
 def _read_shared(instances: Sequence[_Instance], draft: Draft) -> Section:
-    """Return the keys that all instances of a sync group have in common. Those of IPv6 always speak version 3."""
+    """Return the keys that all instances of a sync group share. IPv6 instances always use VRRP version 3."""
     first, *others = sorted(instances, key=lambda it: it.ip_version)
     for other in others:
         own = ("version", "password", "checksum") if other.ip_version != first.ip_version else ()
         if differing := [key for key in first.shared if key not in own and first.shared[key] != other.shared[key]]:
-            draft.remark(Fate.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance")
+            draft.remark(
+                RemarkKind.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance"
+            )
     return dict(first.shared)
 
 
 def _list_routers(instances: Sequence[_Instance]) -> list[Section]:
-    """Return the routers of a sync group. A router lists its addresses where its device does not tell them."""
-    devices = [it.router.get("interface") for it in instances]
-    is_clear = len(set(devices)) == len(devices) and len({it.ip_version for it in instances}) == 1
+    """Return the routers of a sync group. They list their addresses if the interfaces do not identify them."""
+    interfaces = [it.router.get("interface") for it in instances]
+    is_clear = len(set(interfaces)) == len(interfaces) and len({it.ip_version for it in instances}) == 1
     return [it.router | ({} if is_clear else {"addresses": _list_addresses(it.listed)}) for it in instances]
 
 
@@ -102,30 +105,35 @@ def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, lis
     named: dict[str, Statement] = {}
     for block in root.take("vrrp_instance"):
         if named.setdefault(block.word(1), block) is not block:
-            draft.drop(Fate.LEFT_OUT, block, "an earlier instance has this name, so keepalived skips this one")
+            draft.drop(RemarkKind.LEFT_OUT, block, "an earlier instance has this name, so keepalived skips this one")
     alone = list(named.values())
     for sync in root.take("vrrp_sync_group"):
         blocks: list[Statement] = []
         for entry in sync.entries("group"):
             found = [block for block in alone if block.word(1) in entry.words]
             if not found:
-                draft.remark(Fate.LEFT_OUT, entry, "no vrrp_instance has this name")
-            alone, blocks = [block for block in alone if block not in found], blocks + found
+                draft.remark(RemarkKind.LEFT_OUT, entry, "no vrrp_instance has this name")
+            alone = [block for block in alone if block not in found]
+            blocks = blocks + found
         yield sync, blocks
     yield from ((block, [block]) for block in alone)
 
 
 def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Instance | None:
     router_id = draft.read_integer(block.last("virtual_router_id"), 1, 255)
-    device = _read_device(block.last("interface"), 1, draft)
+    interface = _read_interface(block.last("interface"), 1, draft)
     virtual_mac = block.last("use_vmac", "use_ipvlan")
     if virtual_mac:
-        draft.remark(Fate.CHANGED, virtual_mac, "the holder answers with its own hardware address, and announces that")
+        draft.remark(
+            RemarkKind.CHANGED, virtual_mac, "the holder answers with its own hardware address, and announces that"
+        )
     if multicast_source := block.last("mcast_src_ip"):
-        draft.remark(Fate.CHANGED, multicast_source, "adverts come from the first address of the interface")
-    aliases = {virtual_mac.word(1): device} if virtual_mac else {}
+        draft.remark(
+            RemarkKind.CHANGED, multicast_source, "advertisements come from the first address of the interface"
+        )
+    aliases = {virtual_mac.word(1): interface} if virtual_mac else {}
     listed, excluded = (
-        [vip for entry in block.entries(key) for vip in _read_vips(entry, device, aliases, draft)]
+        [vip for entry in block.entries(key) for vip in _read_vips(entry, interface, aliases, draft)]
         for key in ("virtual_ipaddress", "virtual_ipaddress_excluded")
     )
     if router_id is None or not listed:
@@ -133,13 +141,14 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
         return None
     ip_version = ip_interface(listed[0]["address"]).version
     others = [it for it in listed if ip_interface(it["address"]).version != ip_version]
-    listed, excluded = [it for it in listed if it not in others], excluded + others
+    listed = [it for it in listed if it not in others]
+    excluded = excluded + others
     source, peers = _read_unicast(block, ip_version, draft)
-    router = without_empty({"id": router_id, "interface": device, "peers": peers})
-    if excluded or any(it.get("interface") != device for it in listed):
+    router = without_empty({"id": router_id, "interface": interface, "peers": peers})
+    if excluded or any(it.get("interface") != interface for it in listed):
         router["addresses"] = _list_addresses(listed)
     routes = [*read_routes(block, aliases, draft)]
-    if routes:  # they go with the last address, so that the other addresses are there to reach a gateway
+    if routes:  # attach them to the last address, because a gateway may need the other addresses
         options = {"routes": [route for route, _ in routes]}
         (excluded or listed)[-1]["announce"] = ["address", "arp", {"virtual-routes": options}]
     shared = _read_protocol(block, settings, ip_version, draft)
@@ -156,7 +165,7 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
 
 
 def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft: Draft) -> Section:
-    """Return the keys that decide the adverts and the preemption, with keepalived's defaults and corrections."""
+    """Return the keys for advertisements and preemption, with keepalived's defaults and corrections."""
     named = [draft.read_integer(it, 2, 3) for it in (block.last("version"), settings.last("vrrp_version"))]
     version = 3 if ip_version == 6 else named[0] or named[1] or 2
     seconds = draft.read_number(block.last("advert_int"), 0, 255 if version == 2 else 40) or 1
@@ -168,7 +177,11 @@ def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft
     if strict and strict.word(1) in ("off", "false", "no"):
         strict = None
     elif strict:
-        draft.remark(Fate.CHANGED, strict, "adverts have no password, as in strict mode; the addresses accept traffic")
+        draft.remark(
+            RemarkKind.CHANGED,
+            strict,
+            "advertisements have no password, as in strict mode; the addresses accept traffic",
+        )
     checksum = "rfc9568" if block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2") else ""
     if (old := block.last("old_unicast_checksum")) and old.word(1) != "never":
         checksum = "keepalived-1.3"
@@ -188,38 +201,44 @@ def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
     authentication = block.last("authentication")
     if authentication is None:
         return ""
-    kind, password = authentication.value("auth_type"), authentication.last("auth_pass")
+    kind = authentication.value("auth_type")
+    password = authentication.last("auth_pass")
     if kind == "AH" and is_used:
         draft.lose(authentication, "kubevip has no AH; change keepalived to PASS before both elect together")
     elif kind != "PASS" or not is_used or password is None:
-        draft.drop(Fate.LEFT_OUT, authentication, "keepalived uses a password only with `auth_type PASS` and version 2")
+        draft.drop(
+            RemarkKind.LEFT_OUT, authentication, "keepalived uses a password only with `auth_type PASS` and version 2"
+        )
     else:
         used = password.word(1).encode()[:8].decode(errors="ignore")
         if used != password.word(1):
-            draft.remark(Fate.CHANGED, password, "cut to the 8 bytes that keepalived uses")
+            draft.remark(RemarkKind.CHANGED, password, "cut to the 8 bytes that keepalived uses")
         return used
     return ""
 
 
 def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
-    state, switch, delay = block.last("state"), block.last("nopreempt", "preempt"), block.last("preempt_delay")
+    state = block.last("state")
+    switch = block.last("nopreempt", "preempt")
+    delay = block.last("preempt_delay")
     if state and state.word(1) not in ("MASTER", "BACKUP"):
-        draft.remark(Fate.LEFT_OUT, state, "keepalived knows no such state, and begins as BACKUP")
+        draft.remark(RemarkKind.LEFT_OUT, state, "keepalived knows no such state, and begins as BACKUP")
     is_never = switch is not None and switch.begins("nopreempt")
     if priority == 255 or (state and state.word(1) == "MASTER"):
         for unused in filter(None, (switch if is_never else None, delay)):
             draft.remark(
-                Fate.LEFT_OUT, unused, "keepalived ignores it with state MASTER or priority 255; see `failBack`"
+                RemarkKind.LEFT_OUT, unused, "keepalived ignores it with state MASTER or priority 255; see `failBack`"
             )
         return "0s"
     return "never" if is_never else write_duration(draft.read_number(delay, 0, 1000) or 0)
 
 
 def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str, list[str]]:
-    """Return the source of unicast, "" if none is named, and all peers with that source among them."""
-    source, entries = block.last("unicast_src_ip"), block.entries("unicast_peer")
+    """Return the unicast source address ("" if none is set), and all peers including that source."""
+    source = block.last("unicast_src_ip")
+    entries = block.entries("unicast_peer")
     if source and not entries:
-        draft.remark(Fate.LEFT_OUT, source, "without unicast_peer adverts are multicast")
+        draft.remark(RemarkKind.LEFT_OUT, source, "without unicast_peer advertisements are multicast")
         return "", []
     peers: dict[Statement, str] = {}
     for entry in (*entries, *([source] if source else [])):
@@ -228,34 +247,36 @@ def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str,
             draft.lose(entry, f"expected the IPv{ip_version} address of a machine")
             continue
         if entry.words[1 + (entry is source) :]:
-            draft.remark(Fate.CHANGED, entry, "only the first address of this line is kept")
+            draft.remark(RemarkKind.CHANGED, entry, "only the first address of this line is kept")
         peers[entry] = str(address)
     return peers.get(source, "") if source else "", sorted(set(peers.values()))
 
 
-def _read_device(statement: Statement | None, at: int, draft: Draft) -> str:
-    if statement is not None and not _DEVICE.fullmatch(statement.word(at)):
-        draft.remark(Fate.LOST, statement, "expected the name of a device; the one with the address's subnet is taken")
+def _read_interface(statement: Statement | None, at: int, draft: Draft) -> str:
+    if statement is not None and not _INTERFACE.fullmatch(statement.word(at)):
+        draft.remark(
+            RemarkKind.LOST, statement, "expected the name of an interface; the one with the address's subnet is taken"
+        )
         return ""
     return statement.word(at) if statement else ""
 
 
-def _read_vips(entry: Statement, device: str, aliases: dict[str, str], draft: Draft) -> Iterator[Section]:
+def _read_vips(entry: Statement, interface: str, aliases: dict[str, str], draft: Draft) -> Iterator[Section]:
     """Yield the virtual IP of a line; several where the line has nothing but addresses."""
     found = [_parse_vip(word) for word in entry.words]
     options = () if all(found) else entry.words[1:]
     if "dev" in options:
-        device = _read_device(entry, entry.words.index("dev") + 1, draft)
+        interface = _read_interface(entry, entry.words.index("dev") + 1, draft)
     if options and not (len(options) == 2 and options[0] == "dev"):
-        fate = Fate.CHANGED if _PLAIN_OPTIONS.fullmatch(" ".join(options) + " ") else Fate.LOST
-        draft.remark(fate, entry, "of an address's options only `dev` is kept")
+        kind = RemarkKind.CHANGED if _PLAIN_OPTIONS.fullmatch(" ".join(options) + " ") else RemarkKind.LOST
+        draft.remark(kind, entry, "of an address's options only `dev` is kept")
     for address in found[:1] if options else found:
         if address is None:
-            draft.remark(Fate.LOST, entry, "expected an address that a machine can have")
+            draft.remark(RemarkKind.LOST, entry, "expected an address that a machine can have")
             continue
         has_prefix = address.network.prefixlen < address.max_prefixlen
         yield without_empty(
-            {"address": str(address if has_prefix else address.ip), "interface": aliases.get(device, device)}
+            {"address": str(address if has_prefix else address.ip), "interface": aliases.get(interface, interface)}
         )
 
 
@@ -268,13 +289,15 @@ def _parse_vip(text: str) -> IPv4Interface | IPv6Interface | None:
 
 
 def _add_vips(group: str, instances: Sequence[_Instance], draft: Draft) -> None:
-    """Add the virtual IPs of a group. One has the group's name; several have their addresses in their names."""
+    """Add the virtual IPs of a group. A single one takes the group's name; otherwise each name includes the address."""
     vips = draft.sections["virtualIPs"]
     owned = [(instance, vip) for instance in instances for vip in (*instance.listed, *instance.excluded)]
     taken = {it["address"].partition("/")[0] for it in vips.values()}
     for instance, vip in owned:
         if (address := vip["address"].partition("/")[0]) in taken:
-            draft.remark(Fate.LOST, instance.block, f"{address} is listed twice; it stays with its first instance")
+            draft.remark(
+                RemarkKind.LOST, instance.block, f"{address} is listed twice; it stays with its first instance"
+            )
             continue
         taken.add(address)
         vips[make_name(group if len(owned) == 1 else f"{group[:16]}-{address}", vips)] = {**vip, "group": group}

@@ -1,4 +1,4 @@
-"""Converts the lines of `virtual_routes`, which have the words of `ip route`."""
+"""Converts the lines of `virtual_routes`, which use the syntax of `ip route`."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ _TABLES = {"main": 254, "default": 253}
 
 
 def read_routes(block: Statement, aliases: Mapping[str, str], draft: Draft) -> Iterator[tuple[Section, bool]]:
-    """Yield each route of an instance, and whether the instance fails with the route's interface.
+    """Yield each route of an instance, and whether the instance tracks the route's interface.
 
-    :param aliases: the interface for each name of a virtual one.
+    :param aliases: maps each virtual interface (`use_vmac`) to its real interface.
     """
     for entry in block.entries("virtual_routes"):
         try:
@@ -52,32 +52,36 @@ def _read_words(entry: Statement) -> dict[str, str]:
 
     :raises ValueError: when the line has a key twice, or an unknown word, which looks like a second destination.
     """
-    said: dict[str, str] = {}
+    arguments: dict[str, str] = {}
     words = (it for it in entry.words if it != "no_track")
     for word in words:
         key = _KEYS.get(word, "type" if word in _TYPES else "to")
-        if key in said:
+        if key in arguments:
             raise ValueError(word)
-        said[key] = next(words, "") if word in _KEYS else word
-    return said
+        arguments[key] = next(words, "") if word in _KEYS else word
+    return arguments
 
 
-def _read_route(said: Mapping[str, str]) -> Section:
+def _read_route(arguments: Mapping[str, str]) -> Section:
     """Return a route as the configuration has it.
 
     :raises ValueError: when kubevip cannot make this route.
     """
-    addresses = {key: parse_address(said[key]) for key in ("via", "source") if key in said}
-    is_ipv6 = said.get("to") == "default6" or any(it and it.version == 6 for it in addresses.values())
+    addresses = {key: parse_address(arguments[key]) for key in ("via", "source") if key in arguments}
+    is_ipv6 = arguments.get("to") == "default6" or any(it and it.version == 6 for it in addresses.values())
     default = "::/0" if is_ipv6 else "0.0.0.0/0"
-    to = ip_network(default if said.get("to") in ("default", "default6") else said.get("to", ""), strict=False)
-    kind, interface, table = said.get("type", "unicast"), said.get("interface"), said.get("table", "main")
-    scopes = ("global", "universe") if "via" in said or interface is None else ("global", "universe", "link")
+    to = ip_network(
+        default if arguments.get("to") in ("default", "default6") else arguments.get("to", ""), strict=False
+    )
+    kind = arguments.get("type", "unicast")
+    interface = arguments.get("interface")
+    table = arguments.get("table", "main")
+    scopes = ("global", "universe") if "via" in arguments or interface is None else ("global", "universe", "link")
     if (
         any(it is None or it.version != to.version for it in addresses.values())
-        or (kind == "unicast") != ("via" in said or interface is not None)
+        or (kind == "unicast") != ("via" in arguments or interface is not None)
         or (interface is not None and not re.fullmatch(r"[\w.-]{1,15}", interface, re.ASCII))
-        or said.get("scope", "global") not in scopes
+        or arguments.get("scope", "global") not in scopes
     ):
         raise ValueError(to)
     return without_empty(
@@ -86,7 +90,7 @@ def _read_route(said: Mapping[str, str]) -> Section:
             **{key: str(it) for key, it in addresses.items()},
             "interface": interface,
             "table": None if table == "main" else _TABLES.get(table) or int(table),
-            "metric": int(said.get("metric", 0)) or None,
+            "metric": int(arguments.get("metric", 0)) or None,
             "type": None if kind == "unicast" else kind,
         }
     )

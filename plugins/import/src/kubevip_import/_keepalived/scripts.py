@@ -6,7 +6,7 @@ import re
 import shlex
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, make_name, without_empty, write_pace
+from kubevip_import._draft import RemarkKind, make_name, without_empty, write_check_timing
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
-#: Commands that ask whether a process runs: by its whole name, by a part of it, or by its unit.
+#: Commands that test whether a process runs: by its full name, by part of its name, or by its systemd unit.
 _IS_RUNNING = re.compile(
     r"(?:\S*/)?(?:(?:killall (?:-q )?-0|pidof(?: -s| -q)?|pgrep -x) (?P<name>\w[\w-]*)"
     r"|(?:pgrep|pkill -0) (?P<part>\w[\w.-]*)"
@@ -35,33 +35,37 @@ class Scripts:
     """The scripts of a file. `settings` has the lines of `global_defs`."""
 
     def __init__(self, root: Statement, settings: Statement, draft: Draft) -> None:
-        self._blocks, self._draft = root.take("vrrp_script", "vrrp_track_process"), draft
+        self._blocks = root.take("vrrp_script", "vrrp_track_process")
+        self._draft = draft
         self._user = settings.value("script_user")
         self._used: set[Statement] = set()
 
     def convert_checks(
-        self, owners: Sequence[Statement], priority: int, devices: Collection[object]
+        self, owners: Sequence[Statement], priority: int, interfaces: Collection[object]
     ) -> tuple[list[Section], int]:
-        """Return the checks of a group, each with its weight, and the priority before any weight.
+        """Return a group's health checks with their weights, and its base priority.
 
-        :param owners: its instance, or its sync group and then the instances.
-        :param devices: the devices that the group needs anyway.
+        :param owners: the group's instance, or its sync group followed by the instances.
+        :param interfaces: the interfaces that the group already depends on.
         """
         all_have_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
         checks: dict[tuple[str, str], Section] = {}
         for kind in ("track_script", "track_process", "track_interface"):
             for owner, entry in ((block, it) for block in owners for it in block.entries(kind)):
-                has_weights = all_have_weights or owner is owners[0]  # what the sync group tracks weighs on all alike
-                if (kind, entry.word(0)) in checks or (found := self._read(kind, entry, devices)) is None:
+                # A sync group's own weights apply to all its instances.
+                has_weights = all_have_weights or owner is owners[0]
+                if (kind, entry.word(0)) in checks or (found := self._read(kind, entry, interfaces)) is None:
                     continue
                 check, weight = found
                 if weight and not has_weights and kind != "track_interface":
                     self._draft.remark(
-                        Fate.LEFT_OUT, entry, "keepalived ignores the weighted script of an instance in a sync group"
+                        RemarkKind.LEFT_OUT,
+                        entry,
+                        "keepalived ignores the weighted script of an instance in a sync group",
                     )
                     continue
                 if weight and priority == 255:
-                    self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as with keepalived")
+                    self._draft.remark(RemarkKind.CHANGED, entry, "priority 255 takes no weight, as with keepalived")
                 checks[kind, entry.word(0)] = check | ({"weight": weight} if weight and has_weights else {})
         passing = sum(max(it.get("weight", 0), 0) for it in checks.values() if "type" not in it)  # replaced checks
         return [it for it in checks.values() if "type" in it], min(priority + passing, max(priority, 254))
@@ -88,20 +92,27 @@ class Scripts:
         """Remark on the blocks that no instance tracks."""
         for block in self._blocks:
             if block not in self._used:
-                self._draft.drop(Fate.LEFT_OUT, block, "no instance tracks it, so keepalived does not run it either")
+                self._draft.drop(
+                    RemarkKind.LEFT_OUT, block, "no instance tracks it, so keepalived does not run it either"
+                )
 
-    def _read(self, kind: str, entry: Statement, devices: Collection[object]) -> tuple[Section, int] | None:
+    def _read(self, kind: str, entry: Statement, interfaces: Collection[object]) -> tuple[Section, int] | None:
         """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway."""
-        name, draft = entry.word(0), self._draft
+        name = entry.word(0)
+        draft = self._draft
         weight = draft.read_integer(entry, -253, 253, at=2) if entry.word(1) == "weight" else None
         if entry.word(1) not in ("", "weight"):
-            draft.remark(Fate.LOST, entry, "expected a name, and perhaps a weight")
+            draft.remark(RemarkKind.LOST, entry, "expected a name, and perhaps a weight")
         if kind == "track_interface":
-            return ({} if name in devices else check_link(name), weight or 0) if weight or name not in devices else None
+            return (
+                ({} if name in interfaces else check_link(name), weight or 0)
+                if weight or name not in interfaces
+                else None
+            )
         opening = "vrrp_script" if kind == "track_script" else "vrrp_track_process"
         block = next((it for it in self._blocks if it.words[:2] == (opening, name)), None)
         if block is None:
-            draft.remark(Fate.LEFT_OUT, entry, "it is not defined, so keepalived does not run it either")
+            draft.remark(RemarkKind.LEFT_OUT, entry, "it is not defined, so keepalived does not run it either")
             return None
         self._used.add(block)
         own = block.last("weight")
@@ -114,25 +125,28 @@ class Scripts:
         return None if found is None else (found, weight)
 
     def _read_script(self, block: Statement) -> Section | None:
-        draft, script = self._draft, block.last("script")
+        draft = self._draft
+        script = block.last("script")
         interval, timeout = (draft.read_number(block.last(key), 0, 86400) for key in ("interval", "timeout"))
         rise, fall = (draft.read_integer(block.last(key), 1, 100) or 1 for key in ("rise", "fall"))
-        pace = write_pace(interval or 1, timeout, rise=rise, fall=fall)
+        timing = write_check_timing(interval or 1, timeout, rise=rise, fall=fall)
         if script is None or not (command := self._read_command(script, " ".join(script.words[1:]))):
             draft.lose(block, "a vrrp_script needs a script")
             return None
         user = block.value("user")
         if (start := block.last("init_fail")) and rise > 1:
-            draft.remark(Fate.CHANGED, start, "after a start the first result counts by itself")
+            draft.remark(RemarkKind.CHANGED, start, "after a start the first result counts by itself")
         if running := _IS_RUNNING.fullmatch(_SILENCED.sub("", " ".join(script.words[1:]))):
             if self._is_replaced(script, running["name"] or running["part"] or running["unit"]):
                 return {}
-            if running["part"]:  # pgrep needs no right to signal the process
-                return {"type": "exec", "command": ["pgrep", running["part"]], **pace}
-            return _check_process(running["name"] or running["unit"], pace)
+            if running["part"]:  # pgrep needs no permission to signal the process
+                return {"type": "exec", "command": ["pgrep", running["part"]], **timing}
+            return _check_process(running["name"] or running["unit"], timing)
         if "HAProxy" in draft.formats and "haproxy" in script.word(1).lower():
-            draft.remark(Fate.LOST, script, "kept, but it may look for HAProxy, which kubevip replaces: then remove it")
-        return without_empty({"type": "exec", "command": command, "privileged": self._is_root(script, user), **pace})
+            draft.remark(
+                RemarkKind.LOST, script, "kept, but it may look for HAProxy, which kubevip replaces: then remove it"
+            )
+        return without_empty({"type": "exec", "command": command, "privileged": self._is_root(script, user), **timing})
 
     def _read_process(self, block: Statement) -> Section | None:
         process = block.last("process") or block
@@ -140,25 +154,31 @@ class Scripts:
             self._draft.lose(block, "kubevip finds a process by its name alone")
             return None
         name = process.word(1).rpartition("/")[2]
-        return {} if self._is_replaced(process, name) else _check_process(name, write_pace(1, None, rise=1, fall=1))
+        return (
+            {}
+            if self._is_replaced(process, name)
+            else _check_process(name, write_check_timing(1, None, rise=1, fall=1))
+        )
 
     def _is_replaced(self, origin: Statement, process: str) -> bool:
         if is_replaced := process == "haproxy" and "HAProxy" in self._draft.formats:
-            self._draft.remark(Fate.CHANGED, origin, "kubevip replaces HAProxy, and is unfit when its listeners fail")
+            self._draft.remark(
+                RemarkKind.CHANGED, origin, "kubevip replaces HAProxy, and is unfit when its listeners fail"
+            )
         return is_replaced
 
     def _is_root(self, origin: Statement, own_user: str) -> bool:
-        """Return whether keepalived runs a script as root, and remark on what follows."""
+        """Return whether keepalived runs a script as root, and add a remark on how kubevip will run it."""
         user = own_user or self._user
         if is_root := user in ("", "root"):
             reason = "`privileged` gives it root's rights, as keepalived does; remove that key if it needs none"
         else:
             reason = "it runs as kubevip's user without capabilities, and not as the user that the file names"
-        self._draft.remark(Fate.CHANGED if is_root or user in _PLAIN_USERS else Fate.LOST, origin, reason)
+        self._draft.remark(RemarkKind.CHANGED if is_root or user in _PLAIN_USERS else RemarkKind.LOST, origin, reason)
         return is_root
 
     def _read_command(self, origin: Statement, text: str) -> list[str]:
-        """Return the words of a command; one with a pipe or the like gets a shell."""
+        """Split a command into words. A command with shell syntax, such as a pipe, is wrapped in a shell."""
         try:
             words = shlex.split(text)
         except ValueError:
@@ -167,22 +187,22 @@ class Scripts:
             return ["bash" if re.search(r"&>|</dev/tcp|\[\[", text) else "sh", "-c", text]
         if words and text.isprintable() and re.fullmatch(r"/\S+|[^/\s]+", words[0]):
             return words
-        self._draft.remark(Fate.LOST, origin, "expected a program's name or absolute path, and its arguments")
+        self._draft.remark(RemarkKind.LOST, origin, "expected a program's name or absolute path, and its arguments")
         return []
 
 
 def check_link(interface: str) -> Section:
     """Return the check that an interface has a carrier."""
     command = ["grep", "-qx", "1", f"/sys/class/net/{interface}/carrier"]
-    return {"type": "exec", "command": command, **write_pace(1, None, rise=1, fall=1)}
+    return {"type": "exec", "command": command, **write_check_timing(1, None, rise=1, fall=1)}
 
 
-def _check_process(name: str, pace: Section) -> Section:
-    return {"type": "process", "name": name, **({"immediate": False} if pace["fall"] > 1 else {}), **pace}
+def _check_process(name: str, timing: Section) -> Section:
+    return {"type": "process", "name": name, **({"immediate": False} if timing["fall"] > 1 else {}), **timing}
 
 
 def _take_arguments(command: list[str]) -> list[str]:
-    """Return a command to which words can be added; keepalived adds them to the end of a shell's line."""
+    """Return a command that accepts extra arguments. keepalived appends them to the shell's command line."""
     return (
         [*command[:2], f'{command[2]} "$@"', command[0]]
         if command[0] in ("sh", "bash") and len(command) == 3

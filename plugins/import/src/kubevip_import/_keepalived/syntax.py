@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kubevip.errors import ConfigError
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 from kubevip_import._files import LARGEST_BYTES, read_file
 from kubevip_import._statement import Statement
 
@@ -26,8 +26,9 @@ _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|\\(.?)""")
 _CONDITION = re.compile(r"@(\^?)(\S+)\s*(.*)")
 _DEFINITION = re.compile(r"\$([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _PARAMETER = re.compile(r"\$\{(\w+)\}|\$(\w+)(?=\s|$)")
-_DEEPEST, _LONGEST_LINE = 8, 1 << 14
-_LEAST_COST = 64  # of a line, in bytes of the budget that ends includes and parameters which multiply
+_MAX_DEPTH = 8
+_LONGEST_LINE = 1 << 14
+_MIN_LINE_COST = 64  # each line costs at least this much of the budget that stops runaway includes and parameters
 
 
 class Reader:
@@ -36,8 +37,11 @@ class Reader:
     def __init__(self, machine: str, draft: Draft) -> None:
         self.root = Statement(())
         self.machines: dict[str, None] = {}
-        self._machine, self._draft = machine.partition(".")[0], draft
-        self._open, self._parameters, self._budget = [self.root], dict[str, str](), 2 * LARGEST_BYTES
+        self._machine = machine.partition(".")[0]
+        self._draft = draft
+        self._open = [self.root]
+        self._parameters = dict[str, str]()
+        self._budget = 2 * LARGEST_BYTES
         self._reading: list[Path] = []
 
     def read(self, file: File, depth: int = 0) -> None:
@@ -48,8 +52,8 @@ class Reader:
         self._reading.pop()
 
     def _read_line(self, line: str, place: Statement, depth: int) -> None:
-        self._budget -= max(len(line), _LEAST_COST)
-        if depth > _DEEPEST or len(line) > _LONGEST_LINE or self._budget < 0:
+        self._budget -= max(len(line), _MIN_LINE_COST)
+        if depth > _MAX_DEPTH or len(line) > _LONGEST_LINE or self._budget < 0:
             self._draft.lose(place, "too long, or includes and parameters nest too deeply")
         elif condition := _CONDITION.fullmatch(line.partition("\n")[0]):
             self.machines[condition[2]] = None
@@ -70,11 +74,13 @@ class Reader:
         patterns = [pattern.replace("\0", "")]
         if choice := re.fullmatch(r"(.*)\{([^{}]*)\}(.*)", patterns[0]):
             patterns = [choice[1] + it + choice[3] for it in choice[2].split(",")]
-        folder = Path(place.file).parent
-        paths = [folder / name for it in patterns for name in sorted(glob.glob(it, root_dir=folder))]
+        directory = Path(place.file).parent
+        paths = [directory / name for it in patterns for name in sorted(glob.glob(it, root_dir=directory))]
         if not paths:
-            fate = Fate.LEFT_OUT if "*" in pattern and Path(folder, pattern).parent.is_dir() else Fate.LOST
-            self._draft.remark(fate, place, "no such file here; run the import where the included files are")
+            kind = (
+                RemarkKind.LEFT_OUT if "*" in pattern and Path(directory, pattern).parent.is_dir() else RemarkKind.LOST
+            )
+            self._draft.remark(kind, place, "no such file here; run the import where the included files are")
         for path in paths:
             try:
                 if path.resolve() in self._reading:
@@ -94,20 +100,21 @@ class Reader:
                 self._add_statement(words, place)
                 words = []
             block = self._open[-1]
-            if token == "{" and block.children and len(self._open) <= _DEEPEST:  # it may have a line of its own
+            if token == "{" and block.children and len(self._open) <= _MAX_DEPTH:  # the brace may be on its own line
                 self._open.append(block.children[-1])
             elif token == "}" and block is not self.root:
                 self._open.pop()
             elif token != "\n":
-                self._draft.remark(Fate.LEFT_OUT, place, "this brace belongs to no block")
+                self._draft.remark(RemarkKind.LEFT_OUT, place, "this brace belongs to no block")
 
     def _add_statement(self, words: list[str], place: Statement) -> None:
         if not words[0].startswith("auth_"):  # keepalived takes a semicolon for a part of the password or its type
             words = [*words[:-1], words[-1].removesuffix(";")] if words[-1] != ";" else words[:-1] or words
         statement = Statement(tuple(words), place.file, place.line)
         if statement.begins(*TOP_LEVEL) and len(self._open) > 1:
-            self._draft.remark(Fate.CHANGED, statement, "a brace is missing above this line; the block ends here")
-            statement.is_handled, self._open = False, [self.root]
+            self._draft.remark(RemarkKind.CHANGED, statement, "a brace is missing above this line; the block ends here")
+            statement.is_handled = False
+            self._open = [self.root]
         self._open[-1].children.append(statement)
 
 

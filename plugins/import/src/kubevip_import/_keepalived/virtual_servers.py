@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Fate, parse_address, without_empty, write_pace, write_wait
+from kubevip_import._draft import RemarkKind, parse_address, without_empty, write_check_timing, write_wait
 
 if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
 _CHECKS = {"TCP_CHECK": "tcp", "SMTP_CHECK": "tcp", "HTTP_GET": "http", "SSL_GET": "https"}
-_HEAVIEST = 256
+_MAX_WEIGHT = 256
 _HASHED = "a client's address is hashed: it keeps its backend while that is up"
 
 
@@ -31,15 +31,16 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
             draft.lose(block, "a virtual server needs a real_server")
             continue
         if not (vip := draft.find_vip(parse_address(address))):
-            draft.remark(Fate.CHANGED, block, "this is no virtual IP, so the port is balanced on every address")
+            draft.remark(RemarkKind.CHANGED, block, "this is no virtual IP, so the port is balanced on every address")
         elif block.words[3:]:
-            draft.remark(Fate.CHANGED, block, "words after the port are left out")
+            draft.remark(RemarkKind.CHANGED, block, "words after the port are left out")
         method = block.last("lb_kind", "lvs_method")
         if is_direct := bool(vip) and method is not None and method.word(1) == "DR":
-            options = _return_directly(block, scheduler or block, algorithm, draft)
+            options = _read_dsr_options(block, scheduler or block, algorithm, draft)
         else:
-            options = _translate_addresses(block, scheduler or block, algorithm, protocol, draft)
-        backends, check = _read_backends(block, servers, algorithm, draft), _read_common_check(block, servers, draft)
+            options = _read_nat_options(block, scheduler or block, algorithm, protocol, draft)
+        backends = _read_backends(block, servers, algorithm, draft)
+        check = _read_common_check(block, servers, draft)
         for server, backend in zip(servers, backends, strict=True):
             if check and not server.take(*_CHECKS):
                 backend["check"] = False
@@ -61,7 +62,8 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
 
 def _read_endpoint(statement: Statement) -> tuple[str, int]:
     """Return the address and the port of a server; the port is 0 unless both are good."""
-    address, port = parse_address(statement.word(1)), statement.word(2)
+    address = parse_address(statement.word(1))
+    port = statement.word(2)
     is_good = address is not None and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
     return str(address), int(port) if is_good else 0
 
@@ -75,8 +77,10 @@ def _is_server(server: Statement, draft: Draft) -> bool:
 def _read_backends(block: Statement, servers: list[Statement], algorithm: str, draft: Draft) -> list[Section]:
     default = block.last("weight")
     found = [draft.read_integer(it.last("weight") or default, 0, 65535) for it in servers]
-    weights = [1 if it is None else min(it, 1) if algorithm in ("rr", "lc") else it for it in found]
-    scale = min(_HEAVIEST / max(*weights, 1), 1)
+    weights = [1 if it is None else it for it in found]
+    if algorithm in ("rr", "lc"):  # these algorithms only distinguish weight 0 from other weights
+        weights = [min(it, 1) for it in weights]
+    scale = min(_MAX_WEIGHT / max(*weights, 1), 1)
     backends: list[Section] = []
     for server, weight in zip(servers, weights, strict=True):
         address, port = _read_endpoint(server)
@@ -87,23 +91,23 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
 
 
 def _read_affinity(block: Statement, algorithm: str, draft: Draft) -> bool:
-    """Return whether the virtual server keeps each client with one real server."""
+    """Return whether the virtual server uses sticky sessions."""
     if persistence := block.last("persistence_timeout"):
-        draft.remark(Fate.CHANGED, persistence, _HASHED)
+        draft.remark(RemarkKind.CHANGED, persistence, _HASHED)
     return bool(persistence) or algorithm in ("sh", "mh")
 
 
-def _return_directly(block: Statement, scheduler: Statement, algorithm: str, draft: Draft) -> Section:
+def _read_dsr_options(block: Statement, scheduler: Statement, algorithm: str, draft: Draft) -> Section:
     """Return the options for a virtual server with `lb_kind DR`."""
     if _read_affinity(block, algorithm, draft):
         return {"direct": True, "clientAffinity": True}
-    draft.remark(Fate.CHANGED, scheduler, f"a hash of the connection replaces {algorithm}, so all nodes choose alike")
+    draft.remark(
+        RemarkKind.CHANGED, scheduler, f"a hash of the connection replaces {algorithm}, so all nodes choose alike"
+    )
     return {"direct": True}
 
 
-def _translate_addresses(
-    block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft
-) -> Section:
+def _read_nat_options(block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft) -> Section:
     """Return the options for any other virtual server."""
     method = block.last("lb_kind", "lvs_method")
     is_nat = method is None or method.word(1) == "NAT"
@@ -113,21 +117,21 @@ def _translate_addresses(
         return {"clientAffinity": True, "masquerade": not is_nat}
     if algorithm in ("lc", "wlc") and protocol == "tcp":
         reason = f"backends take turns by weight; `proxy: tcp` has {algorithm}, but hides the client's address"
-        draft.remark(Fate.CHANGED, scheduler, reason)
+        draft.remark(RemarkKind.CHANGED, scheduler, reason)
     elif algorithm not in ("rr", "wrr"):
-        draft.remark(Fate.LOST, scheduler, f"the kernel path has no {algorithm}: backends take turns by weight")
+        draft.remark(RemarkKind.LOST, scheduler, f"the kernel path has no {algorithm}: backends take turns by weight")
     return {"balance": "roundRobin", "masquerade": not is_nat}
 
 
 def _read_common_check(block: Statement, servers: list[Statement], draft: Draft) -> Section | None:
-    """Return the first check of any real server; a load balancer has one for all its backends."""
+    """Return the first check of any real server, because a load balancer has one check for all its backends."""
     checks = [(it, _read_check(block, server, it, draft)) for server in servers for it in server.take(*_CHECKS)]
     for statement, check in checks:
         if check != checks[0][1]:
             draft.lose(statement, "all backends get the same check: the first of this virtual server")
     if not checks:
         for unused in block.take("delay_loop", "retry", "delay_before_retry", "connect_timeout", "virtualhost"):
-            draft.remark(Fate.LEFT_OUT, unused, "it paces checks, and none is converted")
+            draft.remark(RemarkKind.LEFT_OUT, unused, "it sets the timing of checks, and no check is converted")
     return checks[0][1] if checks else None
 
 
@@ -135,7 +139,8 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
     def inherit(*words: str) -> Statement | None:
         return next(filter(None, [it.last(*words) for it in (check, server, block)]), None)
 
-    kind, port = _CHECKS[check.word(0)], draft.read_integer(check.last("connect_port"), 1, 65535)
+    kind = _CHECKS[check.word(0)]
+    port = draft.read_integer(check.last("connect_port"), 1, 65535)
     found: Section = {"type": kind, "port": None if port == _read_endpoint(server)[1] else port}
     if check.begins("SMTP_CHECK"):
         hello = f"HELO {check.value('helo_name') or 'smtpchecker.keepalived.org'}\r\n"
@@ -151,7 +156,7 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
     interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
     timeout = draft.read_number(inherit("connect_timeout"), 0, 86400) or 5
     pause = draft.read_number(inherit("delay_before_retry"), 0, 86400)
-    found |= write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))
+    found |= write_check_timing(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))
     found["connectTimeout"] = write_wait(timeout, 0.01)
     found["retryInterval"] = write_wait((1 if kind == "tcp" else 3) if pause is None else pause)
     return without_empty(found)

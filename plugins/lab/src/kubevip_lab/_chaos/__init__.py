@@ -1,1 +1,1 @@
-"""Random faults and random maintenance, and the holders of each address meanwhile."""
+"""`kubevip lab chaos`: applies random faults and maintenance, and tracks the holders of each address."""

@@ -85,7 +85,7 @@ def _reboot(cluster: Cluster, this: Round) -> None:
 
 def _edit(cluster: Cluster, this: Round) -> None:
     edited = plan_edit(cluster.plan, this.number, this.address)
-    cluster.say(f"writing {edited.write(cluster.plan)}")
+    cluster.report_line(f"writing {edited.write(cluster.plan)}")
     cluster.balancers = [*(it for it in cluster.balancers if it.name != edited.name), edited]
     cluster.write_files()
 
@@ -99,22 +99,22 @@ def _reload(cluster: Cluster, this: Round) -> None:
 def _flush(cluster: Cluster, this: Round) -> None:
     network = cluster.lab.network
     node = this.nodes[0]
-    cluster.say(f"flushing the firewall of {node}")
+    cluster.report_line(f"flushing the firewall of {node}")
     network.flush_firewall(node)
     cluster.wait_for(lambda: "" if network.has_firewall(node) else f"{node} has not written its tables again")
 
 
 def _delete_interface(cluster: Cluster, this: Round) -> None:
-    """Without its second interface a node is unfit and still heard. Without its first one it is also cut off."""
+    """Delete and recreate each interface. Losing the second makes a node unfit; losing the first also isolates it."""
     network = cluster.lab.network
     node = this.nodes[0]
     for device in (SECOND_DEVICE, DEVICE):
         if this.is_holder:
             move_address(cluster, this.address, node)
-        cluster.say(f"deleting the interface {device} of {node}")
+        cluster.report_line(f"deleting the interface {device} of {node}")
         network.delete_device(node, device)
         cluster.wait_until_served(without=this.nodes)
-        cluster.say(f"creating the interface {device} of {node} again")
+        cluster.report_line(f"creating the interface {device} of {node} again")
         if device == DEVICE:
             network.plug(network.hosts[node])
         else:
@@ -127,7 +127,7 @@ def _change_addresses(cluster: Cluster, this: Round) -> None:
     cluster.stop(this.nodes)
     for node in this.nodes:
         address = other_address(network.hosts[node].address)
-        cluster.say(f"{node} gets the address {address}")
+        cluster.report_line(f"{node} gets the address {address}")
         cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: address})
         network.delete_device(node)
         network.plug(evolve(network.hosts[node], address=address))
@@ -196,7 +196,7 @@ def _recover(cluster: Cluster, this: Round) -> None:
 
 
 def _recover_without(cluster: Cluster, lost: Sequence[str]) -> None:
-    """Go on without members that are off, and then add their machines again."""
+    """Recover the cluster without the `lost` members, which are powered off, and then add them again."""
     kept = cluster.list_others(lost)
     chosen = max(kept, key=lambda node: cluster.kubevip.read_status(node).elections[0].term or 0)
     cluster.stop([chosen])
@@ -210,7 +210,7 @@ def _recover_without(cluster: Cluster, lost: Sequence[str]) -> None:
 
 
 def _change_version(cluster: Cluster, this: Round) -> None:
-    """Upgrade one node after the other, or roll them back."""
+    """Upgrade or roll back the nodes one at a time."""
     for node in this.nodes:
         cluster.upgraded ^= {node}
         cluster.install(node)
@@ -268,4 +268,4 @@ ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "upgrade": _change_version,
     "rollback": _change_version,
 }
-"""Each action but the random faults, by name."""
+"""All actions by name, except the random faults."""

@@ -56,29 +56,29 @@ def open_chaos(
         witness.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
     ):
 
-        def say(text: str) -> None:
+        def report_line(text: str) -> None:
             show.report_progress(text)
             log.write(f"{datetime.now(UTC).isoformat(timespec='milliseconds')} {text}\n")
 
-        cluster = Cluster(lab, plan, witness, plan_balancers(plan), timeout, lambda text: say(f"  {text}"))
-        say("waiting until every address is held and all nodes are ready")
+        cluster = Cluster(lab, plan, witness, plan_balancers(plan), timeout, lambda text: report_line(f"  {text}"))
+        report_line("waiting until every address is held and all nodes are ready")
         try:
             cluster.wait_until_ready()
         except KubevipError as error:
             raise KubevipError(f"the nodes were not ready: {error}") from None
         witness.begin()
-        yield Chaos(cluster, client, directory, cluster.members, say)
+        yield Chaos(cluster, client, directory, cluster.members, report_line)
 
 
 @define
 class Chaos:
-    """A run, with its results so far. `client` asks the first load balancer all the time. Made by `open_chaos`."""
+    """A run and its results so far. `client` continuously probes the first load balancer. Created by `open_chaos`."""
 
     cluster: Cluster
     client: Prober
     directory: Path
     first_members: tuple[str, ...]
-    say: Callable[[str], None]
+    report_line: Callable[[str], None]
     _start: float = field(factory=monotonic)
     _outcomes: list[Outcome] = field(factory=list[Outcome])
     _steps: list[Step] = field(factory=list["Step"])
@@ -86,9 +86,9 @@ class Chaos:
     _recovery_seconds: float = 0.0
 
     def play(self, rounds: Iterable[Round], seconds: float, *, ends_with_failover: bool = False) -> None:
-        """Play rounds until one fails, and begin none after `seconds`.
+        """Play rounds until one fails. Start no new round after `seconds`.
 
-        :param ends_with_failover: prove in one more round that each member can hold.
+        :param ends_with_failover: add a final round that proves that each member can hold an address.
         """
         for this in rounds:
             if not self._play_round(this):
@@ -120,7 +120,7 @@ class Chaos:
 
     def _play_round(self, this: Round) -> bool:
         """Carry out a round and check its result; return whether it passed."""
-        self.say(str(this))
+        self.report_line(str(this))
         start = monotonic()
         self.client.forget(start)
         failure = self._carry_out(this)
@@ -139,7 +139,7 @@ class Chaos:
             failure=failure,
         )
         self._outcomes.append(outcome)
-        self.say(f"  {outcome.describe()}")
+        self.report_line(f"  {outcome.describe()}")
         if failure:
             self._save_statuses()
         return not failure
@@ -171,7 +171,7 @@ class Chaos:
         for step in this.steps:
             until = None if step.until is None else step.until + offset
             self._steps.append(evolve(step, at=step.at + offset, until=until))
-        with open_timetable(self.cluster.lab, self.cluster.witness, self.cluster.say) as timetable:
+        with open_timetable(self.cluster.lab, self.cluster.witness, self.cluster.report_line) as timetable:
             timetable.carry_out(this.steps)
         self._ended += timetable.ended
         if timetable.ended:

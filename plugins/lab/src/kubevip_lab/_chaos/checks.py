@@ -1,4 +1,4 @@
-"""What a client can find out: which node answers for each address, and whether each load balancer serves a request."""
+"""Checks from the client's side which node answers for each address, and whether each load balancer works."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Balancer:
 
 
 def plan_balancers(plan: Plan) -> list[Balancer]:
-    """Return a load balancer for each address, of each kind in turn. Every file of the lab has the first one."""
+    """Return a load balancer for each address, cycling through the kinds. The first is in every lab configuration."""
     return [
         Balancer(
             name=group_name(number),
@@ -55,7 +55,7 @@ def plan_balancers(plan: Plan) -> list[Balancer]:
 
 
 def plan_edit(plan: Plan, number: int, address: int) -> Balancer:
-    """Return the load balancer that round `number` writes into the files. Its port shows that a node has the edit."""
+    """Return the load balancer that round `number` adds. Its new port shows whether a node applied the edit."""
     backends = tuple(plan.backends)
     return Balancer(
         name="edited",

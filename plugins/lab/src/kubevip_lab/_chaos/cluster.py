@@ -1,6 +1,6 @@
-"""The machines as an operator handles them: power, disks, files and commands, and the wait for a result.
+"""Operates the lab's machines as an administrator would: power, disks, configuration and commands.
 
-Every wait goes through the witness, so the watch for two holders never pauses.
+All waiting goes through the witness, so that the detection of split brain never pauses.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ _UPGRADE_PROMISE_SECONDS = 49.0
 
 @define
 class Cluster:
-    """The nodes of a lab. `plan.nodes` are the members, and the subject has the daemons of these only.
+    """The nodes of a lab. `plan.nodes` are the members, and only members have a daemon.
 
-    `timeout` is how long each result may take, in seconds. `upgraded` are the machines that have this installation
-    instead of that of the setup. Each method raises a `KubevipError` that says what has not happened.
+    `timeout` is how long each step may take, in seconds. `upgraded` lists the machines that run this installation
+    instead of the one in the setup. Each method raises a `KubevipError` that says which step failed.
     """
 
     lab: Lab
@@ -47,7 +47,7 @@ class Cluster:
     witness: Witness
     balancers: list[Balancer]
     timeout: float
-    say: Callable[[str], None]
+    report_line: Callable[[str], None]
     upgraded: set[str] = field(factory=set[str])
     _promised_until: float = 0.0
 
@@ -94,7 +94,7 @@ class Cluster:
         return self.timeout + (_UPGRADE_PROMISE_SECONDS if monotonic() < self._promised_until else 0.0)
 
     def find_unanswered(self, without: Collection[str] = ()) -> str:
-        """Return what a client misses, or which address a node of `without` holds; "" if all is well."""
+        """Return what does not answer, or which address a node of `without` holds; "" if there is no problem."""
         return find_unanswered(self.witness, self.balancers, self.list_others(without))
 
     def wait_until_served(self, without: Collection[str] = ()) -> None:
@@ -107,26 +107,26 @@ class Cluster:
 
     def run(self, node: str, *words: str) -> None:
         """Run a command of kubevip on a machine, once."""
-        if error := self._try(node, words):
+        if error := self._try_command(node, words):
             raise KubevipError(error)
 
     def run_until_accepted(self, node: str, *words: str) -> None:
         """Run a command that a cluster may refuse for a while, as when a member has just started."""
         end = monotonic() + self._choose_timeout()
-        while error := self._try(node, words):
+        while error := self._try_command(node, words):
             if monotonic() > end:
                 raise KubevipError(error)
             self.witness.watch_holders(_RETRY_SECONDS)
 
     def upgrade(self, node: str) -> None:
-        """Let a machine's present installation take over from its running daemon."""
+        """Hot-upgrade a machine's running daemon to the version that is now installed there."""
         self.run_until_accepted(node, "reload", "--upgrade")
         self._promised_until = monotonic() + _UPGRADE_PROMISE_SECONDS
 
-    def _try(self, node: str, words: tuple[str, ...]) -> str:
+    def _try_command(self, node: str, words: tuple[str, ...]) -> str:
         """Run a command; return its error, or "" if it succeeds."""
         command = f"`kubevip {' '.join(words)}` on {node}"
-        self.say(command)
+        self.report_line(command)
         arguments = [*self.find_program(node), *words]
         with tempfile.TemporaryFile() as output:
             process = self.lab.network.hosts[node].start(
@@ -137,7 +137,7 @@ class Cluster:
             status = process.wait()
             output.seek(0)
             text = " ".join(output.read().decode(errors="replace").split())
-        self.say(f"  exit status {status}: {text}")
+        self.report_line(f"  exit status {status}: {text}")
         return f"{command} ended with status {status}: {text}" if status else ""
 
     def write_files(self) -> None:
@@ -155,7 +155,7 @@ class Cluster:
 
     def start(self, nodes: Collection[str]) -> None:
         """Start the daemons, and wait until they answer commands."""
-        self.say(f"starting {' '.join(nodes)}")
+        self.report_line(f"starting {' '.join(nodes)}")
         for node in nodes:
             self.kubevip.daemons[node].start()
         self.wait_for(lambda: self._find_start_obstacle(nodes))
@@ -171,7 +171,7 @@ class Cluster:
 
     def stop(self, nodes: Collection[str]) -> None:
         """Stop the daemons at the same time, as `systemctl stop` does."""
-        self.say(f"stopping {' '.join(nodes)}")
+        self.report_line(f"stopping {' '.join(nodes)}")
         daemons = {node: self.kubevip.daemons[node] for node in nodes}
         send(filter(None, (daemon.pid for daemon in daemons.values())), signal.SIGTERM)
         self.witness.watch_holders(_STOP_SECONDS, lambda: all(daemon.pid is None for daemon in daemons.values()))
@@ -185,7 +185,7 @@ class Cluster:
         """Switch machines off. Their kernels forget addresses and firewall tables."""
         if not is_abrupt:
             self.stop(nodes)
-        self.say(f"powering off {' '.join(nodes)}")
+        self.report_line(f"powering off {' '.join(nodes)}")
         for node in nodes:
             if self.kubevip.daemons[node].pid is None:
                 self.lab.network.cut(node)
@@ -203,5 +203,5 @@ class Cluster:
     def erase_disks(self, nodes: Iterable[str]) -> None:
         """Remove the state directories of machines that are off. They keep their files and certificates."""
         for node in nodes:
-            self.say(f"erasing the disk of {node}")
+            self.report_line(f"erasing the disk of {node}")
             shutil.rmtree(self.kubevip.state[node])

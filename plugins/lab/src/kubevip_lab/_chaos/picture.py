@@ -1,4 +1,4 @@
-"""Bars over time as an SVG picture: rows in panels under one another, with one axis. Pure."""
+"""Draws a timeline as SVG: panels of rows of bars, with a shared time axis. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,15 +10,22 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_LABELS, _MARGIN, _ROW, _TITLE, _AXIS, _LEGEND = 90, 12, 16, 26, 24, 80  # pixels
-_LEAST_WIDTH, _PER_SECOND = 900, 12
-_SMALLEST = 0.6  # pixels of a bar: an instant is to be seen
+# pixels
+_LABELS = 90
+_MARGIN = 12
+_ROW = 16
+_TITLE = 26
+_AXIS = 24
+_LEGEND = 80
+_MIN_WIDTH = 900
+_PER_SECOND = 12
+_MIN_BAR_WIDTH = 0.6  # so that a bar of zero length is still visible
 _STEPS = (0.1, 0.5, 1, 5, 10, 30, 60, 300, 600)
 
 
 @frozen(kw_only=True)
 class Bar:
-    """From `start` to `end`, in seconds. `text` is shown when pointed at."""
+    """A bar from `start` to `end`, in seconds. `text` is its tooltip."""
 
     start: float
     end: float
@@ -45,7 +52,7 @@ class Panel:
 
 def picture(title: str, panels: tuple[Panel, ...], seconds: float) -> str:
     """Return an SVG document of the panels over 0..`seconds`."""
-    width = max(_LEAST_WIDTH, round(seconds * _PER_SECOND))
+    width = max(_MIN_WIDTH, round(seconds * _PER_SECOND))
     height = _TITLE + sum(_TITLE + _ROW * len(panel.rows) for panel in panels) + _AXIS
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width + _LABELS + 2 * _MARGIN}" height="{height + _MARGIN}"'
@@ -71,7 +78,8 @@ def _panels(panels: tuple[Panel, ...], scale: float) -> Iterator[str]:
         for row in panel.rows:
             yield f'<text x="{_MARGIN}" y="{top + 12}">{escape(row.label)}</text>'
             for bar in row.bars:
-                left, size = _MARGIN + _LABELS + bar.start * scale, max((bar.end - bar.start) * scale, _SMALLEST)
+                left = _MARGIN + _LABELS + bar.start * scale
+                size = max((bar.end - bar.start) * scale, _MIN_BAR_WIDTH)
                 shape = f'x="{left:.1f}" y="{top + 2}" width="{size:.1f}" height="{_ROW - 4}" fill="{bar.colour}"'
                 yield f"<rect {shape}><title>{escape(bar.text)}</title></rect>"
             top += _ROW

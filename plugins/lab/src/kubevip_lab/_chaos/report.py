@@ -1,4 +1,4 @@
-"""The report of a run of `lab chaos`: a verdict, figures, a picture of each address and its holders. Pure."""
+"""The report of `lab chaos`: the verdict, the figures, and a picture of each address's holders. Does no I/O."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ _RED = "#ff0000"
 class Outcome:
     """The result of a round that began `at` seconds after the start of the run. `failure` is "" if it passed.
 
-    A client of the first load balancer had no answer for at most `outage_seconds`, and `refused` of its connections
-    were refused or reset.
+    `outage_seconds` is the longest outage for a client of the first load balancer. `refused` counts that client's
+    connections that were refused or reset.
     """
 
     round: Round
@@ -70,11 +70,11 @@ class Outcome:
 
 @frozen(kw_only=True)
 class ChaosReport(Result):
-    """The observations between `start` and `end`, readings of one clock in seconds.
+    """The observations between `start` and `end`, which are seconds on one clock.
 
-    `nodes` are the members at the beginning. `trouble` names the round that failed, and why; it is "" when all nodes
-    were ready again, `recovery_seconds` after the last repair. `ended` names daemons that ended by themselves during
-    random faults, or did not end on SIGTERM.
+    `nodes` are the initial members. `trouble` says which round failed and why, or is "". `recovery_seconds` is how long
+    the nodes needed to get ready after the last repair. `ended` describes the daemons that exited unexpectedly during
+    random faults, or ignored SIGTERM.
     """
 
     subject: str
@@ -94,7 +94,7 @@ class ChaosReport(Result):
 
     @property
     def is_good(self) -> bool:
-        """Whether two nodes never held an address, all daemons ran on, and every round passed."""
+        """Whether there was no split brain, no daemon exited unexpectedly, and every round passed."""
         return not self.overlaps and not self.ended and not self.trouble
 
     @property
@@ -112,7 +112,7 @@ class ChaosReport(Result):
             "nodes": self.nodes,
             "faults": [str(step) for step in self.steps],
             "rounds": [outcome.report() for outcome in self.rounds],
-            "addresses": [self._about(address) for address in self.addresses],
+            "addresses": [self._summarize_address(address) for address in self.addresses],
             "two_holders": [
                 {**asdict(each), "start": round(each.start - self.start, 4), "end": round(each.end - self.start, 4)}
                 for each in self.overlaps
@@ -127,13 +127,14 @@ class ChaosReport(Result):
         """Yield the lines of a summary for people."""
         yield f"{len(self.rounds)} rounds with {len(self.steps)} faults in {self.seconds:.0f} s, seed {self.seed}"
         for address in self.addresses:
-            about = self._about(address)
+            about = self._summarize_address(address)
             yield (
                 f"{address}: changed its holder {about['holders']} times; no node held it for"
                 f" {about['unheld_percent']} % of the time, for {about['longest_ms']} ms at most"
             )
         for each in self.overlaps:
-            at, hosts = each.start - self.start, " and ".join(each.hosts)
+            at = each.start - self.start
+            hosts = " and ".join(each.hosts)
             yield f"TWO HOLDERS of {each.address}: {hosts} at {at:.4f} s for {each.seconds * 1000:.1f} ms"
         yield from self.ended
         if self.trouble:
@@ -146,7 +147,7 @@ class ChaosReport(Result):
             else "two nodes never held the same address"
         )
 
-    def _about(self, address: str) -> dict[str, object]:
+    def _summarize_address(self, address: str) -> dict[str, object]:
         mine = [each for each in self.stretches if each.address == address]
         longest, total = longest_gap(mine, address, self.start, self.end)
         hosts = [each.host for each in sorted(mine, key=lambda each: each.start)]

@@ -1,7 +1,7 @@
-"""The rounds of a run: which action happens to which nodes. The same seed gives the same rounds. Pure.
+"""Plans the rounds of a run: which action is applied to which nodes. The same seed gives the same rounds.
 
-The actions are shuffled like a deck of cards, and the deck is used up before it is shuffled again. So a few minutes
-bring every action. No round depends on what the nodes did in an earlier round.
+The actions are shuffled like a deck of cards, and the whole deck is played before the next shuffle. So every action
+occurs within a few minutes. The plan does not depend on how the nodes behaved in earlier rounds.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _VRRP_LACKS = ("move", *PARTITIONS)  # VRRP has no such command, and promises no
 class Round:
     """One action on some nodes. Rounds are numbered from 1.
 
-    `address` is the number, from 0, of the virtual IP that the round moves or edits. `is_holder`: that address moves to
-    the node first. `is_abrupt`: the nodes lose their power instead of being stopped. `steps` are random faults.
+    `address` is the index of the virtual IP that the round moves or edits. With `is_holder`, that address is first
+    moved to the node. With `is_abrupt`, the nodes lose power instead of shutting down. `steps` are the random faults.
     """
 
     number: int
@@ -75,7 +75,7 @@ def plan_rounds(
 
 @define
 class _Planner:
-    """Knows the members and their versions after the rounds so far."""
+    """Plans rounds, and tracks the members and their versions that result from the earlier rounds."""
 
     random: Random
     members: list[str]
@@ -106,8 +106,8 @@ class _Planner:
             action=action,
             nodes=nodes,
             address=self.random.randrange(self.addresses),
-            is_holder=action in _OF_A_HOLDER and self._toss(),
-            is_abrupt=action in _STOPPING and self._toss(),
+            is_holder=action in _OF_A_HOLDER and self._toss_coin(),
+            is_abrupt=action in _STOPPING and self._toss_coin(),
             steps=self._choose_faults() if action == "faults" else (),
         )
         if action == "add":
@@ -127,9 +127,9 @@ class _Planner:
         elif action in ("recover", "reinstall-quorum"):
             size = (len(candidates) + 1) // 2  # the smallest loss that leaves no quorum
         elif action in ("upgrade", "rollback"):
-            size = len(candidates) if self._toss() else self.random.randint(1, len(candidates))
+            size = len(candidates) if self._toss_coin() else self.random.randint(1, len(candidates))
         elif action == "new-address":
-            size = len(candidates) if self._toss() else 1
+            size = len(candidates) if self._toss_coin() else 1
         else:
             size = 1
         return tuple(self.random.sample(candidates, size))
@@ -138,5 +138,5 @@ class _Planner:
         steps = schedule(self.random.getrandbits(32), self.members, FAULT_SECONDS, self.addresses)
         return tuple(step for step in steps if self.election != "vrrp" or step.fault not in _VRRP_LACKS)
 
-    def _toss(self) -> bool:
+    def _toss_coin(self) -> bool:
         return self.random.random() < 0.5

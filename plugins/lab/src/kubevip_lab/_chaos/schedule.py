@@ -1,8 +1,8 @@
-"""A timetable of random faults with their nodes and lengths, the same for the same seed. Pure.
+"""Generates a schedule of random faults. The same seed gives the same schedule. Does no I/O.
 
-Faults overlap as they will: several nodes at once, a majority too; a node's processes and its link independently of
-each other; a new one while the damage of another is being repaired. Two things never happen: a node whose
-processes are gone or stopped is not stopped again until they are back, and a link that is down is not cut.
+Faults may overlap. They can hit several nodes at once, even a majority. A node's processes and its link fail
+independently, and a new fault can begin during the repair of another. There are two exceptions: processes that are
+already dead or stopped are not hit again, and a link that is already down is not cut.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _WEIGHTS = {
     "freeze": 3,
     "cut": 2,
     "partition": 2,
-    "oneway": 1,  # its packets to some others are dropped; theirs arrive
+    "oneway": 1,  # the node's packets to some other nodes are dropped, but their packets arrive
     "poweroff": 2,
     "move": 3,
 }
@@ -32,16 +32,17 @@ _LAYERS = {
 }
 PARTITIONS = ("partition", "oneway")
 _REPAIR_THEMSELVES = ("kill", "move")
-_PAUSE_SECONDS = 0.5  # between two tries, on average; those that find their node busy come to nothing
-_SHORTEST_SECONDS, _LONGEST_SECONDS = 0.05, 5.0
-_BACK_SECONDS = 0.3  # a node that is back may be hit again so soon: while it is still joining
+_PAUSE_SECONDS = 0.5  # mean time between attempts; an attempt on a busy node is skipped
+_SHORTEST_SECONDS = 0.05
+_LONGEST_SECONDS = 5.0
+_BACK_SECONDS = 0.3  # a repaired node may be hit again this soon, while it is still joining
 
 
 @frozen(kw_only=True)
 class Step:
-    """One fault. `until` is when its damage is repaired, None: it repairs itself.
+    """One fault. `until` is the time of its repair, or None if it needs no repair.
 
-    `others` are the other nodes of a move or partition; `number` is the address that is moved.
+    `others` are the other nodes of a move or partition. `number` is the index of the address that is moved.
     """
 
     at: float
@@ -62,7 +63,7 @@ class Step:
 def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1) -> list[Step]:
     """Return faults over `seconds`, in order of time."""
     random = Random(seed)
-    # Until when each node's processes, each link and the one partition take no further fault.
+    # The time until which each node's processes, each link and the single partition accept no new fault.
     busy: dict[str, float] = {}
     steps: list[Step] = []
     at = random.uniform(0.0, _PAUSE_SECONDS)
@@ -83,7 +84,7 @@ def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1
 
 
 def _others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
-    """Return the other nodes of a fault: where an address moves to, or which nodes do not hear this one."""
+    """Return the other nodes of a fault: the target of a move, or the other side of a partition."""
     chosen = random.sample(rest, random.randint(1, len(rest)))
     if fault == "move":
         return (chosen[0],)
@@ -91,5 +92,5 @@ def _others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
 
 
 def _length(random: Random) -> float:
-    """Return mostly short times, some long: around the promise's length is where mistakes show."""
+    """Return a fault's duration. Most are short, because bugs tend to show near the length of a promise."""
     return min(_SHORTEST_SECONDS + random.expovariate(1.0), _LONGEST_SECONDS)

@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.witness import Witness
 
 _STOPS = ("term", "killall", "poweroff")
-_AGAIN_SECONDS = 0.1  # between two looks at a daemon that got SIGTERM
+_POLL_SECONDS = 0.1  # between two checks of a daemon that received SIGTERM
 _STOP_SECONDS = 15.0
 
 
 @define
 class Timetable:
-    """Carries out steps and their repairs. `down` are nodes whose daemon is stopped because a step did so."""
+    """Injects and repairs the faults of a schedule. `down` lists the nodes whose daemon is known to be stopped."""
 
     lab: Lab
     witness: Witness
-    say: Callable[[str], None]
+    report_line: Callable[[str], None]
     ended: list[str] = field(factory=list[str])
     down: set[str] = field(factory=set[str])
     moves: list[subprocess.Popen[bytes]] = field(factory=list[subprocess.Popen[bytes]])
@@ -49,7 +49,7 @@ class Timetable:
             due = self._due[0][0]
             if now < due:
                 self.witness.watch_holders(due - now)
-                self._look_for_ended()
+                self._record_exited_daemons()
                 continue
             _, _, step, is_repair = heappop(self._due)
             if is_repair:
@@ -61,9 +61,9 @@ class Timetable:
         heappush(self._due, (at, next(self._order), step, is_repair))
 
     def _inject(self, step: Step, now: float) -> None:
-        self.say(str(step))
+        self.report_line(str(step))
         if step.fault in _STOPS and step.node in self.down:
-            self.say(f"  left out: {step.node} is still stopping")  # one start would come before the other repair
+            self.report_line(f"  left out: {step.node} is still stopping")  # two overlapping repairs would conflict
             return
         if step.until is not None:
             self._plan(max(step.until, now), step, is_repair=True)
@@ -78,13 +78,13 @@ class Timetable:
                         self.down.add(step.node)
                     FAULTS[fault].inject(self.lab, step.node)
         except KubevipError as error:
-            self.say(f"  {error}")  # between a death and the keeper's next start there is nothing to kill
+            self.report_line(f"  {error}")  # nothing to kill until the keeper has restarted its child
 
     def _repair(self, step: Step, now: float) -> None:
         daemon = self.lab.subject.daemons[step.node]
         if step.fault == "term" and daemon.pid is not None:
             if step.until is not None and now < step.until + _STOP_SECONDS:
-                self._plan(now + _AGAIN_SECONDS, step, is_repair=True)
+                self._plan(now + _POLL_SECONDS, step, is_repair=True)
                 return
             self.ended.append(f"{step.node} did not stop within {_STOP_SECONDS:.0f} s")
             daemon.kill()
@@ -100,18 +100,18 @@ class Timetable:
         if arguments:
             self.moves.append(self.lab.network.hosts[step.node].start(arguments))
 
-    def _look_for_ended(self) -> None:
+    def _record_exited_daemons(self) -> None:
         for node, daemon in self.lab.subject.daemons.items():
             if daemon.pid is None and node not in self.down:
                 self.down.add(node)
                 self.ended.append(f"{node} ended by itself with status {daemon.exit_status}")
-                self.say(f"  {self.ended[-1]}")
+                self.report_line(f"  {self.ended[-1]}")
 
 
 @contextmanager
-def open_timetable(lab: Lab, witness: Witness, say: Callable[[str], None]) -> Generator[Timetable]:
+def open_timetable(lab: Lab, witness: Witness, report_line: Callable[[str], None]) -> Generator[Timetable]:
     """Yield a timetable; the commands that it has started are killed afterwards."""
-    timetable = Timetable(lab, witness, say)
+    timetable = Timetable(lab, witness, report_line)
     try:
         yield timetable
     finally:

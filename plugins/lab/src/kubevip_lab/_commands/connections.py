@@ -1,4 +1,7 @@
-"""`kubevip lab connections`: what a fault of the holder does to open connections, on each way through the address."""
+"""`kubevip lab connections`: shows what a fault of the holder does to open connections.
+
+A *way* is the path of a connection: one kind of load balancer, a server on the holder, or direct server return (DSR).
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.talks import End
     from kubevip_lab._watch.watch import Watch
 
-#: The port of each way: three kinds of load balancer, a server on the holder, and direct return.
+#: The port of each way: three kinds of load balancer, a server on the holder, and DSR.
 PORTS = {"tcp": 81, "http": 82, "nft": 83, "holder": 84, "direct": 85}
 #: Not a fault of `lab failover`: a backend is added, and then the address moves twice.
 GROW = "grow"
@@ -42,14 +45,19 @@ _KEYS = {
     "direct": "type: tcp, proxy: nft, nft: {direct: true}",
 }
 _INTERVAL_SECONDS = 0.01
-#: Connections are so old when the fault comes, and older on a busy machine: a holder lists them once a second.
+#: The minimum age of the connections at the fault. The holder lists its connections only once a second.
 _AGE_SECONDS = 3.0
-_HEADINGS, _WIDTHS = ("FAULT", "WAY", "GO ON", "TOLD", "HANG", "LAST TOLD"), (33, 6, 5, 5, 5, 9)
+_HEADINGS = ("FAULT", "WAY", "GO ON", "TOLD", "HANG", "LAST TOLD")
+_WIDTHS = (33, 6, 5, 5, 5, 9)
 
 
 @frozen(kw_only=True)
 class Outcome:
-    """The fate of the connections of one way after one fault; `told_ms` after the takeover the last had its error."""
+    """What happened to the connections of one way after one fault.
+
+    `told` counts the clients that received FIN or RST, the last of them `told_ms` after the failover. `hung` counts the
+    clients that neither got a reply nor were notified in time.
+    """
 
     fault: str
     way: str
@@ -60,7 +68,7 @@ class Outcome:
 
     @property
     def is_good(self) -> bool:
-        """Whether no client hangs, and direct return has lost none."""
+        """Whether no client hung, and DSR lost no connection."""
         return not self.hung and not (self.way == "direct" and self.told)
 
 
@@ -78,13 +86,13 @@ class Connections(Result):
     def summary(self) -> tuple[str]:
         """Return the verdict."""
         if wrong := [f"{it.way} after {it.fault}" for it in self.outcomes if not it.is_good]:
-            return (f"clients hung, or direct return lost some: {', '.join(wrong)}",)
-        return ("no client hung, and direct return lost no connection",)
+            return (f"clients hung, or direct server return lost connections: {', '.join(wrong)}",)
+        return ("no client hung, and direct server return lost no connection",)
 
 
 @frozen(kw_only=True)
 class Download:
-    """A download by direct return through a power cut: how much came, its longest pause, and whether it went on."""
+    """A DSR download during a power failure: its size, its longest pause, and whether it survived."""
 
     megabytes: float
     pause_ms: float
@@ -93,12 +101,14 @@ class Download:
     def describe(self) -> str:
         """Return one line for people."""
         if not self.has_survived:
-            return "a download by direct return broke when the holder lost its power"
-        return f"a download by direct return went on through a power cut, after a pause of {self.pause_ms:.0f} ms"
+            return "a download by direct server return broke when the holder lost its power"
+        return (
+            f"a download by direct server return went on through a power cut, after a pause of {self.pause_ms:.0f} ms"
+        )
 
 
 def with_ways(what: Plan, ways: Sequence[str], *, is_ipv6: bool = False) -> Plan:
-    """Add the load balancers of `ways` to a plan. Direct return begins without the last backend."""
+    """Add the load balancers of `ways` to a plan. The DSR load balancer starts without the last backend."""
     what = evolve(what, more_vips=(IPV6_VIP,) * is_ipv6, is_one_group=True)
     lines: list[str] = []
     for way in (it for it in ways if it in _KEYS):
@@ -122,7 +132,7 @@ class _Scene:
     timeout: float
 
     def wait(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
-        """Let the connections talk for some time, or until `until` holds; return whether it did."""
+        """Keep the traffic going for `seconds`, or until `until()` is true. Return whether it became true."""
 
         def tick() -> bool:
             self.talks.tick()
@@ -142,16 +152,18 @@ class _Scene:
         return ends
 
     def age(self, holder: str, listed: int) -> None:
-        """Let the connections age, and wait until the other nodes know so many."""
-        subject, end = self.lab.subject, monotonic() + self.timeout
+        """Let the connections age, and wait until each other node knows at least `listed` of them."""
+        subject = self.lab.subject
+        end = monotonic() + self.timeout
         assert isinstance(subject, Kubevip)
         self.wait(_AGE_SECONDS)
         while monotonic() < end and any(subject.count_listed(it) < listed for it in self.lab.nodes if it != holder):
             self.wait(1.0)
 
     def hit(self, fault: str, holder: str) -> tuple[str, float]:
-        """Let a fault happen; return the next holder, and when it first answered."""
-        began, answers = monotonic(), self.watch.probers["arp"]
+        """Inject a fault. Return the new holder and the time of its first ARP reply."""
+        began = monotonic()
+        answers = self.watch.probers["arp"]
         FAULTS[fault].inject(self.lab, holder)
 
         def find_others() -> list[tuple[str, float]]:
@@ -165,8 +177,8 @@ class _Scene:
 
 @contextmanager
 def _open_scene(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Generator[_Scene]:
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, maximum = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))
     with closing(Talks()) as talks, open_watch(lab, _INTERVAL_SECONDS) as watch:
         for name in lab.backends:
             lab.network.park(name, vip)
@@ -181,7 +193,7 @@ def _open_scene(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Gen
 def measure_connections(
     lab: Lab, show: Show, *, faults: Sequence[str], count: int, timeout: float, is_ipv6: bool, has_nat: bool
 ) -> Connections:
-    """Open `count` connections on each way, let a fault happen, and count their fates; for each fault.
+    """For each fault, open `count` connections on each way, inject the fault, and count the outcomes.
 
     :raises KubevipError: when the nodes are not ready in time, or none takes over.
     """
@@ -199,7 +211,7 @@ def measure_connections(
                 scene.hit("move", wait_until_ready(lab, scene.watch, timeout))
             else:
                 taken_at = scene.hit(fault, holder)[1]
-            found = _judge(scene, fault, ends, taken_at)
+            found = _count_outcomes(scene, fault, ends, taken_at)
             done = "a backend added, two moves" if fault == GROW else f"{holder} {FAULTS[fault].done}"
             for cells in (*([] if outcomes else [_HEADINGS]), *(_row(done, it) for it in found)):
                 show.report_progress(table_line(cells, _WIDTHS))
@@ -211,7 +223,7 @@ def measure_connections(
 
 
 def download_through_power_cut(lab: Lab, timeout: float) -> Download:
-    """Cut the holder's power during a download by direct return.
+    """Cut the holder's power during a DSR download.
 
     :raises KubevipError: as `measure_connections`.
     """
@@ -220,14 +232,15 @@ def download_through_power_cut(lab: Lab, timeout: float) -> Download:
         (end,) = scene.open(lab.client.name, ["direct"], ["download"])
         scene.wait(0.5)
         scene.hit("poweroff", holder)
-        enough = end.received_bytes + 2_000_000  # more than was under way
+        enough = end.received_bytes + 2_000_000  # more than the data in flight
         scene.wait(timeout, lambda: end.received_bytes > enough or bool(end.ended_at))
-        megabytes, pause_ms = round(end.received_bytes / 1e6, 1), round(1000 * end.longest_silence, 1)
+        megabytes = round(end.received_bytes / 1e6, 1)
+        pause_ms = round(1000 * end.longest_silence, 1)
         return Download(megabytes=megabytes, pause_ms=pause_ms, has_survived=end.received_bytes > enough)
 
 
-def _judge(scene: _Scene, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
-    """Wait for the clients that learn of their end by themselves; then ask whether the others go on."""
+def _count_outcomes(scene: _Scene, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
+    """Wait for the clients that get FIN or RST without sending. Then test whether the other connections work."""
     scene.wait(scene.timeout, lambda: all(it.ended_at or it.way == "direct" for it in ends))
     told = {it for it in ends if it.ended_at}
     scene.talks.ask()
@@ -235,7 +248,8 @@ def _judge(scene: _Scene, fault: str, ends: Sequence[End], taken_at: float) -> l
     outcomes: list[Outcome] = []
     for way in PORTS:
         own = [it for it in ends if it.way == way]
-        survived, times = sum(it.has_answered and not it.ended_at for it in own), [it.ended_at for it in told & {*own}]
+        survived = sum(it.has_answered and not it.ended_at for it in own)
+        times = [it.ended_at for it in told & {*own}]
         told_ms = round(1000 * (max([taken_at, *times]) - taken_at), 1)
         hung = len(own) - survived - len(times)
         outcomes.append(Outcome(fault=fault, way=way, survived=survived, told=len(times), hung=hung, told_ms=told_ms))
@@ -257,7 +271,7 @@ def _add_nat(lab: Lab, vip: IPv4Address | IPv6Address) -> str:
 
 
 def _add_backend(lab: Lab, *, is_ipv6: bool) -> None:
-    """Give direct return the last backend, too; its load balancer ends each file."""
+    """Add the last backend to the DSR load balancer, which is the last entry of each configuration."""
     assert isinstance(lab.subject, Kubevip)
     added = _write_backend(lab.network.hosts[lab.backends[-1]].address, is_ipv6=is_ipv6)
     for file in lab.subject.files:

@@ -1,4 +1,4 @@
-"""`kubevip lab demo`: the holder is stopped, killed, frozen and cut off, and each time another takes over."""
+"""`kubevip lab demo`: stops, kills, freezes and disconnects the holder, and shows each failover."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Lab
 
 FAULT_NAMES = ("term", "kill", "freeze", "cut")
-INTERVAL_SECONDS = 0.005  # `lab failover` asks every millisecond, which keeps a slow machine of two processors busy
+INTERVAL_SECONDS = 0.005  # the 1 ms of `lab failover` would overload a slow machine with two CPUs
 TIMEOUT_SECONDS = 15.0
 LIMIT_SECONDS = 100.0
 """The demonstration ends after this time at the latest."""
@@ -41,7 +41,7 @@ class Demonstration(Result):
 
     @property
     def is_good(self) -> bool:
-        """Whether the client reached backends and every takeover worked."""
+        """Whether the client reached the backends, every failover worked, and the download survived."""
         is_whole = self.download is None or self.download.has_survived
         return bool(self.backends) and all(each.is_good for each in self.rounds) and is_whole
 
@@ -49,13 +49,13 @@ class Demonstration(Result):
     def verdict(self) -> str:
         """The last line of the output: success, or the problem."""
         if self.is_good:
-            return "every takeover worked, and two nodes never answered at the same time"
+            return "every failover worked, and two nodes never answered at the same time"
         if self.download is not None:
-            return "every takeover worked, but the download should have gone on"
+            return "every failover worked, but the download should have gone on"
         if not self.backends:
             return f"the client reached no backend through the address{busy_note()}"
         wrong = [f"{it.holder_before} {FAULTS[it.fault].done}: {it.trouble}" for it in self.rounds if it.trouble]
-        return f"not every takeover worked: {'; '.join(wrong)}{busy_note()}"
+        return f"not every failover worked: {'; '.join(wrong)}{busy_note()}"
 
     def summary(self) -> tuple[str, ...]:
         """Return the download's line and the verdict."""
@@ -69,7 +69,7 @@ def demonstrate(lab: Lab, show: Show) -> Demonstration:
     """
     rounds: list[Round] = []
     with (
-        _at_most(LIMIT_SECONDS),
+        _time_limit(LIMIT_SECONDS),
         open_watch(lab, INTERVAL_SECONDS) as watch,
     ):
         show.report_progress("waiting until a node holds the address and answers")
@@ -84,14 +84,16 @@ def demonstrate(lab: Lab, show: Show) -> Demonstration:
         show.report_progress(f"{holder} holds {VIP}; the client reaches {', '.join(sorted(backends))} through it")
         for name in FAULT_NAMES:
             holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
-            rounds.append(run_round(lab, watch, FAULTS[name], holder, TIMEOUT_SECONDS, say=show.report_progress))
+            rounds.append(
+                run_round(lab, watch, FAULTS[name], holder, TIMEOUT_SECONDS, report_line=show.report_progress)
+            )
             show.add(rounds[-1])
     return Demonstration(subject=lab.subject.name, backends=tuple(sorted(backends)), rounds=tuple(rounds))
 
 
 @contextmanager
-def _at_most(seconds: float) -> Generator[None]:
-    """Raise an error into the block when it takes longer."""
+def _time_limit(seconds: float) -> Generator[None]:
+    """Raise a `KubevipError` inside the block if it takes longer than `seconds`."""
 
     def end(number: int, frame: FrameType | None) -> None:
         raise KubevipError(f"the demonstration took more than {seconds:.0f} s{busy_note()}")

@@ -20,8 +20,9 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Lab
 
 _SETTLE_SECONDS = 3.0
-#: With Services: the threads that raised their addresses end; and each gets its address, one after the other.
-_SERVICES_SETTLE_SECONDS, _EACH_SERVICE_SECONDS = 15.0, 0.05
+#: With Services, wait until each has its address and the threads that assigned the addresses have exited.
+_SERVICES_SETTLE_SECONDS = 15.0
+_EACH_SERVICE_SECONDS = 0.05
 _WIDTHS = (6, 9, 8, 7, 9, 9, 9, 11, 9)
 _HEADINGS = ("NODE", "ROLE", "PROCESS", "CPU", "RESIDENT", "SHARED/N", "PRIVATE", "SWITCHES/S", "WRITTEN")
 
@@ -66,10 +67,10 @@ class AtRest(Result):
 
 
 def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: str, services: int = 0) -> AtRest:
-    """Wait until the nodes are ready, leave them alone, and measure for `seconds`; the lab asks them nothing meanwhile.
+    """Wait until the nodes are ready, then measure their processes for `seconds` without sending any request.
 
     :param services: how many Services the nodes serve.
-    :raises KubevipError: when they are not ready within `timeout` seconds, or a process ended or came.
+    :raises KubevipError: the nodes are not ready within `timeout` seconds or do not stay ready, or a process exits.
     """
     with open_watch(lab, 0.01) as watch:
         holder = wait_until_ready(lab, watch, timeout)

@@ -1,4 +1,4 @@
-"""`kubevip lab load`: every processor busy and the proxy at full load, while no node should lose an address."""
+"""`kubevip lab load`: checks that no node loses an address while all CPUs and the proxy are under full load."""
 
 from __future__ import annotations
 
@@ -30,13 +30,12 @@ _EDGE_SECONDS = 0.05
 
 @frozen(kw_only=True)
 class UnderLoad(Result):
-    """The result of `seconds` of load.
+    """The result of `seconds` of load. No fault is injected, so `elections`, `lapses` and `breaks` should be 0.
 
-    `elections` and `lapses` come from the nodes' status; `signs` name each lapse. `breaks` counts probes in a row
-    that no node answered, as asked of the nodes themselves, `longest_break_ms` is the longest such time. None of them
-    should be: nothing is wrong with any node. `blind_moments` counts those at which the holder did not answer for its
-    own address either: they are the network's or the watcher's, and no breaks. `processors` were each kept busy by a
-    process of ordinary priority.
+    `elections` and `lapses` come from the nodes' status, and `signs` describes each lapse. `breaks` counts the periods
+    in which no node answered on its spy interface, and `longest_break_ms` is the longest. `blind_moments` counts the
+    periods in which the holder did not answer for its own address either. The network or the prober causes those, so
+    they are not breaks. `processors` is the number of CPUs that were kept busy.
     """
 
     subject: str
@@ -60,7 +59,7 @@ class UnderLoad(Result):
     def summary(self) -> Iterator[str]:
         """Yield the lines of a summary for people."""
         yield (
-            f"{self.seconds:.0f} s, {self.processors} busy processors, {self.requests_per_second:.0f} requests/s:"
+            f"{self.seconds:.0f} s, {self.processors} busy CPUs, {self.requests_per_second:.0f} requests/s:"
             f" {self.elections} elections, {self.lapses} lapsed leases, {self.breaks} times no node answered"
             f" ({self.longest_break_ms} ms at most); the lab itself missed answers {self.blind_moments} times"
         )
@@ -73,19 +72,21 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
     :raises KubevipError: the nodes are not ready within `timeout` seconds, or one does not answer.
     """
     nodes = lab.subject
-    assert isinstance(nodes, Kubevip)  # no peer is measured so
-    with open_witness(lab, [VIP], asks_own=True) as witness:
+    assert isinstance(nodes, Kubevip)  # this command does not support other products
+    with open_witness(lab, [VIP], probes_own_address=True) as witness:
         witness.wait_until_ready(timeout)
-        with _storming(witness.watch) as storms, lab.client.spinning() as processors:
-            witness.watch_holders(1.0)  # the load is there
+        with _generate_load(witness.watch) as storms, lab.client.spinning() as processors:
+            witness.watch_holders(1.0)  # let the load build up
             before = nodes.counters()
             witness.begin()
-            start, begun = monotonic(), _answered(storms)
+            start = monotonic()
+            begun = _count_answers(storms)
             while (left := start + seconds - monotonic()) > 0:
                 witness.watch_holders(min(left, _PROGRESS_SECONDS))
-                rate = (_answered(storms) - begun) / (monotonic() - start)
+                rate = (_count_answers(storms) - begun) / (monotonic() - start)
                 show.report_progress(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
-            end, total = monotonic(), _answered(storms) - begun
+            end = monotonic()
+            total = _count_answers(storms) - begun
         after = nodes.counters()
         lapses = after.lapses_since(before)
         stretches, blind = without_blind_moments(witness.stretches(), witness.own.stretches())
@@ -107,7 +108,7 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
 
 
 @contextmanager
-def _storming(watch: Watch) -> Generator[list[Prober]]:
+def _generate_load(watch: Watch) -> Generator[list[Prober]]:
     """Keep the proxy busy inside the block; yield the probers that count the requests."""
     storms = [Prober(interval=1.0) for _ in range(_STORMS)]
     with ExitStack() as stack:
@@ -116,14 +117,15 @@ def _storming(watch: Watch) -> Generator[list[Prober]]:
         yield storms
 
 
-def _answered(storms: Iterable[Prober]) -> int:
+def _count_answers(storms: Iterable[Prober]) -> int:
     return sum(each.number for storm in storms for each in storm.records[ANSWERED])
 
 
 def breaks(stretches: Iterable[Stretch], address: str, start: float, end: float) -> tuple[int, float]:
-    """Return how often between two moments no node held the address, and the longest time in seconds.
+    """Return how often no node held the address between `start` and `end`, and the longest such time in seconds.
 
-    Time before the first answer and after the last, shorter than `_EDGE_SECONDS`, is that of the probes themselves.
+    A gap of up to `_EDGE_SECONDS` before the first reply or after the last is ignored, because probing itself causes
+    it.
     """
     mine = sorted((each for each in stretches if each.address == address), key=lambda each: each.start)
     if not mine:

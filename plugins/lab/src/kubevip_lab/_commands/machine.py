@@ -1,4 +1,4 @@
-"""The properties of this machine that figures depend on: its disk, its clock tick, its processors."""
+"""Measures the properties of this machine that affect the results: disk latency, kernel tick and CPU count."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ _CLOCK_MONOTONIC_COARSE = 6  # clock_gettime(2); not in the time module. It adva
 
 @frozen(kw_only=True)
 class Machine:
-    """`sync_p99_ms`: the 99th percentile of `fdatasync` on the state directories' disk, with no load.
+    """The properties of the machine that runs the lab.
 
-    `tick_ms` is the kernel's, in which lifetimes of kernel objects are counted.
+    `sync_p99_ms` is the 99th percentile of `fdatasync` on the idle disk of the state directories. `tick_ms` is the
+    kernel's timer tick, which is the resolution of the lifetimes of kernel objects.
     """
 
     kernel: str
@@ -34,12 +35,12 @@ class Machine:
     def describe(self) -> str:
         """Describe the machine in one line."""
         return (
-            f"Linux {self.kernel}, {self.processors} processors, tick {self.tick_ms:g} ms;"
+            f"Linux {self.kernel}, {self.processors} CPUs, tick {self.tick_ms:g} ms;"
             f" fdatasync of the state directory: p99 {self.sync_p99_ms:g} ms"
         )
 
 
-def look_at_machine(directory: Path) -> Machine:
+def inspect_machine(directory: Path) -> Machine:
     """Measure the disk below `directory` for a moment; leaves nothing there.
 
     :raises KubevipError: it cannot be written to.
@@ -62,7 +63,7 @@ def _sync_p99_seconds(directory: Path) -> float:
     try:
         with path.open("wb", buffering=0) as file:
             file.write(_BLOCK)
-            os.fsync(file.fileno())  # from here on no size and no place changes, as in the state of an election
+            os.fsync(file.fileno())  # from now on the file is overwritten in place, like the state of an election
             for _ in range(_SYNCS):
                 file.seek(0)
                 file.write(_BLOCK)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 KEEP = "keep"
-"""A file of this name in a run's directory keeps it for reading until the next run."""
+"""If a run directory contains a file of this name, the directory is kept until the next run."""
 
 _PREFIX = "kubevip-lab-"
 
@@ -35,10 +35,10 @@ _LOG_LINES = 15
 
 @contextmanager
 def run_directory() -> Generator[Path]:
-    """Make a directory below the temporary one, mode 0700; remove it when left, unless it holds a file `KEEP`.
+    """Create a private temporary directory, and remove it afterwards unless it contains the file `KEEP`.
 
-    A directory that was kept, or left behind by a crash, goes when the next run starts: that removes the directories
-    of all runs of this user that have ended, known by a lock that the kernel lets go with the last process of a run.
+    First remove the directories of this user's finished runs, which were kept or left by a crash. A run is finished
+    when its lock is free, because the kernel releases the lock when the last process of the run exits.
     """
     for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         _remove_if_ended(path)
@@ -66,13 +66,13 @@ def _remove_if_ended(path: Path) -> None:
 
 
 def run_command(args: argparse.Namespace) -> int:
-    """Run the subcommand in a sandbox; returns its exit status.
+    """Run the subcommand in a sandbox, and return its exit status.
 
-    When a takeover failed or the lab could not be brought up, the end of each node's log is shown, and the run
-    directory stays until the next run.
+    If a failover fails or the lab cannot start, show the end of each node's log and keep the run directory until the
+    next run.
 
-    :raises NotPermittedError: when the machine refuses namespaces or devices, or lacks a program.
-    :raises KubevipError: when the nodes did not get ready.
+    :raises NotPermittedError: the machine refuses namespaces or interfaces, or lacks a program.
+    :raises KubevipError: the nodes did not get ready.
     """
     if peer := getattr(args, "against", None):
         PEERS[peer].find()

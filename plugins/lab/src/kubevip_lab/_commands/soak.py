@@ -1,4 +1,4 @@
-"""`kubevip lab soak`: takeovers while pages are read; nothing may grow, and every answer has to be right."""
+"""`kubevip lab soak`: repeats failovers while it fetches pages, to find resource leaks and wrong responses."""
 
 from __future__ import annotations
 
@@ -28,23 +28,26 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Lab
     from kubevip_lab._watch.watch import Watch
 
-#: Faults that move the address and leave all processes running, so that no restart hides a leak. No link is cut, since
-#: a node that loses its link again and again is given an address less and less often.
+#: Faults that move the address but leave all processes running, so that no restart hides a leak. No link is cut,
+#: because a node whose link fails repeatedly gets the address less and less often.
 MOVES = ("move", "partition", "move", "freeze")
-#: The pages to read on each node: a word that is in every right answer, and the place.
+#: The pages to fetch on each node, as WORD=URL. Every correct response contains the word.
 PAGES = ("kubevip_vip_held{=http://127.0.0.1:2112/metrics", f"{VIP}=http://127.0.0.1:2113/")
 OBSERVERS = ("metrics", "web")
 
-_INTERVAL_SECONDS = 0.02  # of the probers: the soak is to cost little
-_WARM_UP = 0.1  # of the samples; caches are filled then
-#: A process grows when it has more than this beyond what it had in the first samples: memory by the median, descriptors
-#: and threads by the most, as the holder of the address has some more.
-_GROWTH, _SPARE_MB, _SPARE_COUNT, _SAMPLES = 0.05, 2.0, 2, 12
+_INTERVAL_SECONDS = 0.02  # the probers' interval is long, to keep the soak cheap
+_WARM_UP = 0.1  # the fraction of samples to skip while caches fill
+#: A process leaks if its last samples exceed its first samples by more than these margins. Memory is compared by the
+#: median. Descriptors and threads are compared by the maximum, because the holder has a few more.
+_GROWTH = 0.05
+_TOLERANCE_MB = 2.0
+_TOLERANCE_COUNT = 2
+_SAMPLES = 12
 
 
 @define(eq=False)
 class Samples:
-    """The resources of one process after each takeover: memory of its own in megabytes, descriptors, threads."""
+    """The resources of one process after each failover: private memory in megabytes, descriptors and threads."""
 
     memory: list[float] = field(factory=list[float])
     descriptors: list[int] = field(factory=list[int])
@@ -74,21 +77,21 @@ class Grown:
     def trouble(self) -> str:
         """The resources that grew; "" when none did."""
         grown = list[str]()
-        if self.memory_mb[1] > self.memory_mb[0] * (1 + _GROWTH) + _SPARE_MB:
+        if self.memory_mb[1] > self.memory_mb[0] * (1 + _GROWTH) + _TOLERANCE_MB:
             grown.append("memory")
         grown += [
             what
             for what, (before, after) in (("descriptors", self.descriptors), ("threads", self.threads))
-            if after > before + _SPARE_COUNT
+            if after > before + _TOLERANCE_COUNT
         ]
         return f"{self.node} {self.process}: more {' and '.join(grown)}" if grown else ""
 
 
 @frozen(kw_only=True)
 class Soaked(Result):
-    """The result of `takeovers` in `seconds`. `answers` were read from pages, of which `wrong` were wrong.
+    """The result of `takeovers` failovers in `seconds`. Of `answers` page responses, `wrong` were incorrect.
 
-    `troubles` names the failed takeovers, the processes that ended, and the resources that grew.
+    `troubles` describes the failed failovers, the processes that exited, and the resources that grew.
     """
 
     subject: str
@@ -104,13 +107,13 @@ class Soaked(Result):
 
     @property
     def is_good(self) -> bool:
-        """Whether nothing grew, every answer was right, and the address always had one holder."""
+        """Whether nothing leaked, every response was correct, and the address always had one holder."""
         return not self.troubles and not self.wrong and self.answers > 0
 
     def summary(self) -> Iterator[str]:
         """Yield the lines of a summary for people."""
         yield (
-            f"{self.seconds:.0f} s, {self.takeovers} takeovers (the worst took {self.worst_outage_ms:.0f} ms),"
+            f"{self.seconds:.0f} s, {self.takeovers} failovers (the worst took {self.worst_outage_ms:.0f} ms),"
             f" {self.answers} answers read ({self.longest_answer_ms:.0f} ms at most), {self.wrong} wrong"
         )
         yield f"{'NODE':<6}{'PROCESS':<9}{'MEMORY OF ITS OWN':<21}{'DESCRIPTORS':<13}THREADS"
@@ -123,37 +126,40 @@ class Soaked(Result):
 
 
 def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: float) -> Soaked:
-    """Move the address every so many seconds, while the pages of all nodes are read.
+    """Move the address every `every` seconds, while the pages of all nodes are fetched.
 
-    :raises KubevipError: when the nodes are not ready within `timeout` seconds, at the beginning or after a takeover.
+    :raises KubevipError: the nodes are not ready within `timeout` seconds, at the start or after a failover.
     """
     samples: dict[tuple[str, str, int], Samples] = {}
-    troubles, outages, folder = list[str](), list[float](), Path(lab.subject.daemons[lab.nodes[0]].log).parent
+    troubles = list[str]()
+    outages = list[float]()
+    directory = Path(lab.subject.daemons[lab.nodes[0]].log).parent
     with ExitStack() as stack:
         watch = stack.enter_context(open_watch(lab, _INTERVAL_SECONDS))
         holder = wait_until_ready(lab, watch, timeout, show.report_progress)
         for node in lab.nodes:
             command = [sys.executable, "-P", "-m", "kubevip_lab._programs.reader", *PAGES]
-            output = stack.enter_context((folder / f"{node}.pages").open("wb"))
+            output = stack.enter_context((directory / f"{node}.pages").open("wb"))
             reader = lab.network.hosts[node].start(command, output=output)
             stack.callback(reader.wait)
             stack.callback(reader.kill)
-        began, moves = monotonic(), cycle(MOVES)
+        began = monotonic()
+        moves = cycle(MOVES)
         while monotonic() - began < seconds:
             next_at = monotonic() + every
             try:
                 done = run_round(lab, watch, FAULTS[next(moves)], holder, timeout)
-            except KubevipError as error:  # a move that is refused; if it is worse than that `_rest` says so
+            except KubevipError as error:  # a refused move; `_rest` detects worse problems
                 troubles.append(f"after {monotonic() - began:.0f} s: {error}")
             else:
                 outages.append(done.outage_ms)
                 troubles += [f"{done.at} {done.fault}: {done.trouble}"] * bool(done.trouble)
             _sample_processes(lab, samples)
             if len(outages) % 30 == 0:
-                show.report_progress(f"{monotonic() - began:.0f} s, {len(outages)} takeovers, {len(troubles)} troubles")
+                show.report_progress(f"{monotonic() - began:.0f} s, {len(outages)} failovers, {len(troubles)} problems")
             holder = _rest(lab, watch, next_at, timeout)
         took = monotonic() - began
-        pages = [_last_totals(folder / f"{node}.pages") for node in lab.nodes]
+        pages = [_last_totals(directory / f"{node}.pages") for node in lab.nodes]
     count = max((len(it.memory) for it in samples.values()), default=0)
     ended = [
         f"{node} {kind} {pid} ran for a part of the time only"
@@ -176,7 +182,7 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
 
 
 def _rest(lab: Lab, watch: Watch, until: float, timeout: float) -> str:
-    """Leave the nodes alone until then; return who holds the address."""
+    """Wait until the time `until` and until the nodes are ready. Return the holder."""
     watch.pump(max(until - monotonic(), 0.0))
     watch.forget(monotonic() - 1.0)
     return wait_until_ready(lab, watch, timeout)
@@ -187,14 +193,15 @@ def _sample_processes(lab: Lab, samples: dict[tuple[str, str, int], Samples]) ->
         for pid, kind in processes_of(lab, node).items():
             try:
                 samples.setdefault((node, kind, pid), Samples()).sample_process(pid)
-            except OSError:  # it ended meanwhile, which the number of its samples says
+            except OSError:  # the process has exited; its missing samples reveal that later
                 continue
 
 
 def _compare(node: str, kind: str, samples: Samples) -> Grown:
     first = int(len(samples.memory) * _WARM_UP)
     some = min(_SAMPLES, max((len(samples.memory) - first) // 2, 1))
-    begin, end = slice(first, first + some), slice(-some, None)
+    begin = slice(first, first + some)
+    end = slice(-some, None)
     return Grown(
         node=node,
         process=kind,

@@ -23,7 +23,7 @@ from kubevip_lab._commands.connections import PORTS, download_through_power_cut,
 from kubevip_lab._commands.demo import TIMEOUT_SECONDS, demonstrate
 from kubevip_lab._commands.idle import measure_at_rest
 from kubevip_lab._commands.load import run_load
-from kubevip_lab._commands.machine import look_at_machine
+from kubevip_lab._commands.machine import inspect_machine
 from kubevip_lab._commands.soak import OBSERVERS, run_soak
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import IPV6_VIP, VIP, VIP_PORT, open_lab, plan
@@ -77,7 +77,7 @@ def open_shell(lab: Lab, host: str, directory: Path) -> int:
 
 
 def _write_on(path: Path, network: Network) -> None:
-    """Write the program `on`: namespaces have no names here, but the first process has them open."""
+    """Write the script `on`. The namespaces have no names, so it enters them through the descriptors of PID 1."""
     cases = "".join(f"{host.name}) fd={host.namespace} ;;\n" for host in network.hosts.values())
     names = " ".join(network.hosts)
     path.write_text(
@@ -89,13 +89,13 @@ def _write_on(path: Path, network: Network) -> None:
 
 
 def keep_up(args: argparse.Namespace, directory: Path) -> None:
-    """Keep the lab running for a person."""
+    """Run the lab until the user leaves the shell."""
     with _lab(args, plan(args.nodes), directory) as lab:
         open_shell(lab, args.host, directory)
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Let four faults hit the holder, one after another; then cut its power during a download by direct return."""
+    """Inject four faults into the holder in turn, then cut its power during a DSR download."""
     what = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
     with _lab(args, what, directory, show.report_progress) as lab:
         result = demonstrate(lab, show)
@@ -107,13 +107,13 @@ def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         with _lab(native, with_ways(what, ["direct"]), place, lambda text: None) as lab:
             return evolve(result, download=download_through_power_cut(lab, TIMEOUT_SECONDS))
     except KubevipError as error:  # it needs more of the kernel than the rest
-        show.report_progress(f"no download by direct return is shown: {error}")
+        show.report_progress(f"no download by direct server return is shown: {error}")
         return result
 
 
 def connections(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Count the open connections that go on, end or hang after each fault."""
-    show.report_progress(look_at_machine(directory).describe())
+    show.report_progress(inspect_machine(directory).describe())
     with _lab(args, with_ways(plan(args.nodes), [*PORTS], is_ipv6=args.ipv6), directory, show.report_progress) as lab:
         return measure_connections(
             lab,
@@ -127,8 +127,8 @@ def connections(args: argparse.Namespace, directory: Path, show: Show) -> Result
 
 
 def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Measure fault after fault, each in a fresh lab; kubevip and its peers take turns."""
-    machine = look_at_machine(directory)
+    """Measure each fault in a fresh lab, alternating between kubevip and the other product."""
+    machine = inspect_machine(directory)
     show.report_progress(machine.describe())
     peers = [None] if args.against is None else [None, args.against]
     cases = [(fault, peer) for fault in args.fault for peer in peers if peer is None or fault not in PEERS[peer].cannot]
@@ -139,7 +139,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         what = plan(args.nodes, serves_on_nodes=peer is not None)
         if fault == "nginx":
             what = evolve(what, backends={}, follows_nginx=True)
-        least_timeout = 0.0 if peer is None else PEERS[peer].least_timeout_seconds
+        min_timeout = 0.0 if peer is None else PEERS[peer].min_timeout_seconds
         with _lab(args, what, place, show.report_progress, peer) as lab:
             figures.append(
                 measure(
@@ -148,7 +148,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
                     fault=fault,
                     rounds=args.rounds,
                     interval=args.interval,
-                    timeout=max(args.timeout, least_timeout),
+                    timeout=max(args.timeout, min_timeout),
                     keep_open=args.keep_open,
                     hold=args.hold,
                     timelines=place if args.logs else None,
@@ -159,7 +159,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure how fast many addresses move, of kubevip and perhaps of keepalived."""
-    show.report_progress(look_at_machine(directory).describe())
+    show.report_progress(inspect_machine(directory).describe())
     what = plan(args.nodes, backends=0, vips=args.addresses)
     what = evolve(what, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
     if args.ipv6:
@@ -185,7 +185,7 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     is_vrrp = args.election == "vrrp"  # one virtual router elects for one group
     what = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp, has_second_device=True)
     what = evolve(what, more_balancers=tuple(balancer.write(what) for balancer in plan_balancers(what)[1:]))
-    show.report_progress(look_at_machine(directory).describe())
+    show.report_progress(inspect_machine(directory).describe())
     with _lab(args, what, directory, show.report_progress) as lab:
         show.report_progress(f"seed {seed}: `--seed {seed}` with the same options gives the same rounds again")
         spare = lab.add_spare()
@@ -202,8 +202,8 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Measure the processor time and memory of a cluster at rest."""
-    show.report_progress(look_at_machine(directory).describe())
+    """Measure the CPU time and memory of an idle cluster."""
+    show.report_progress(inspect_machine(directory).describe())
     what = evolve(plan(args.nodes), services=args.services)
     with _lab(args, what, directory, show.report_progress) as lab:
         return measure_at_rest(
@@ -213,41 +213,47 @@ def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 def load(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Put the nodes under load and count lost addresses."""
-    show.report_progress(look_at_machine(directory).describe())
+    show.report_progress(inspect_machine(directory).describe())
     with _lab(args, plan(args.nodes, is_load=True), directory, show.report_progress) as lab:
         return run_load(lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing)
 
 
 def soak(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Move the address again and again, and see that nothing grows."""
-    show.report_progress(look_at_machine(directory).describe())
+    """Move the address repeatedly, and check for resource leaks."""
+    show.report_progress(inspect_machine(directory).describe())
     with _lab(args, evolve(plan(args.nodes), observers=OBSERVERS), directory, show.report_progress) as lab:
         return run_soak(lab, show, seconds=60.0 * args.minutes, every=args.every, timeout=args.timeout)
 
 
 @contextmanager
 def _lab(
-    args: argparse.Namespace, what: Plan, directory: Path, say: Callable[[str], None] = print, peer: str | None = None
+    args: argparse.Namespace,
+    what: Plan,
+    directory: Path,
+    report_line: Callable[[str], None] = print,
+    peer: str | None = None,
 ) -> Generator[Lab]:
     """Build a lab of kubevip or of a peer, and print its description."""
     stack = ExitStack()
     election = getattr(args, "election", "raft")
     what = evolve(what, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
-    say(f"building a network of {len(what.nodes) + len(what.backends) + 2} hosts, each a network namespace")
+    report_line(f"building a network of {len(what.nodes) + len(what.backends) + 2} hosts, each a network namespace")
 
     def make(network: Network, what: Plan) -> Subject:
-        say(f"starting {peer or 'kubevip'} on {', '.join(what.nodes)}")
+        report_line(f"starting {peer or 'kubevip'} on {', '.join(what.nodes)}")
         kubeconfig = etcd = None
         if what.is_routed:
             stack.enter_context(open_router(network, what, directory, [IPv4Network(VIP)]))
-            say(f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns")
+            report_line(
+                f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns"
+            )
         if election == "k8s" if peer is None else PEERS[peer].needs_api:
             api = stack.enter_context(open_api_server(network, directory, services=what.services))
             kubeconfig = api.kubeconfig
-            say(api.description)
+            report_line(api.description)
         elif election == "etcd" and peer is None:
             etcd = stack.enter_context(open_etcd_server(network, directory))
-            say(f"etcd runs at {etcd}")
+            report_line(f"etcd runs at {etcd}")
         if peer is not None:
             return PEERS[peer].prepare(network, what, directory, kubeconfig)
         file = getattr(args, "config", None)
@@ -269,7 +275,7 @@ def _lab(
 
     with stack, open_lab(what, make) as lab, open_nginx(lab, directory) if what.follows_nginx else nullcontext():
         for line in _description(lab):
-            say(line)
+            report_line(line)
         yield lab
 
 

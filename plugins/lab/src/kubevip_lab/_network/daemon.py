@@ -96,7 +96,7 @@ class Daemon:
 
 
 def find_program(name: str, remedy: str) -> str:
-    """Return the path of a program on PATH or in the system's folders.
+    """Return the path of a program on PATH or in the sbin directories.
 
     :raises NotPermittedError: the program is not installed.
     """
@@ -133,7 +133,7 @@ def send(pids: Iterable[int], number: signal.Signals) -> None:
 
 
 def _reap(pid: int) -> None:
-    """Wait for a killed process whose parent was killed; some programs take a zombie for a living one."""
+    """Wait for a killed process whose parent was also killed, because some programs mistake a zombie for alive."""
     end = monotonic() + _REAP_SECONDS
     while monotonic() < end and Path("/proc", str(pid)).exists():
         try:

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 IPV6_SUBNET = IPv6Network("fd77::/64")
 DEVICE = "e0"
-"""The network device of every host, beside `lo`."""
+"""The name of the main network interface of every host."""
 SECOND_DEVICE = "e1"
-"""The device on a second switch, which only nodes have, and only if the plan says so."""
+"""The interface on the second switch. Only nodes have it, and only if the plan asks for it."""
 
 
 @frozen(kw_only=True)
@@ -44,7 +44,7 @@ class Host:
 
     @contextmanager
     def entered(self) -> Generator[None]:
-        """Be in the host's network namespace inside the block: sockets made there stay there."""
+        """Enter the host's network namespace for the block. Sockets created in the block stay in that namespace."""
         home = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
             kernel.setns(self.namespace, kernel.CLONE_NEWNET)
@@ -57,13 +57,13 @@ class Host:
 
     @contextmanager
     def netlink(self) -> Generator[Any]:  # Any: pyroute2 is untyped
-        """Be in the host's network namespace inside the block; yield pyroute2's socket for its devices and routes."""
+        """Enter the host's network namespace for the block, and yield a pyroute2 netlink socket."""
         with self.entered(), IPRoute() as route:
             yield route
 
     @contextmanager
     def spinning(self) -> Generator[int]:
-        """Keep every processor busy inside the block, with a process of ordinary priority each; yield their number."""
+        """Run one busy loop of normal priority for each CPU during the block. Yield the number of CPUs."""
         processors = len(os.sched_getaffinity(0))
         with ExitStack() as stack:
             for _ in range(processors):
@@ -96,11 +96,11 @@ class Host:
         return subprocess.call(arguments, env=environment, preexec_fn=self._enter)
 
     def _enter(self) -> None:
-        """Become a process of this host; runs between fork and exec."""
+        """Move the new process into this host. Runs between fork and exec."""
         kernel.setns(self.namespace, kernel.CLONE_NEWNET)
         kernel.unshare(kernel.CLONE_NEWNS | kernel.CLONE_NEWUTS)
         socket.sethostname(self.name)
-        # /sys shows the devices of the namespace in which it was mounted. Where that is refused, it shows those of
-        # another host, which only matters to programs that look there.
+        # /sys shows the interfaces of the namespace in which it was mounted. If this mount is refused, /sys shows
+        # another host's interfaces, which only matters to programs that read it.
         with suppress(OSError):
             kernel.mount("sysfs", "/sys")

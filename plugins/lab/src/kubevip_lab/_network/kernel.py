@@ -17,7 +17,9 @@ _MS_NOSUID_NODEV_NOEXEC = 0x2 | 0x4 | 0x8
 _MS_REC = 0x4000
 _MS_PRIVATE = 0x4_0000
 _PR_SET_PDEATHSIG = 1
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on every architecture but Alpha and MIPS
+# the same on every architecture but Alpha and MIPS
+_PIDFD_SEND_SIGNAL = 424
+_PIDFD_OPEN = 434
 
 
 @cache

@@ -1,4 +1,4 @@
-"""The lab put together: nodes, backends, a client and a watcher on one switch, and a subject on the nodes."""
+"""Assembles the lab: nodes, backends, a client and a watcher on one switch, and the program under test."""
 
 from __future__ import annotations
 
@@ -24,24 +24,31 @@ VIP = SUBNET[100]
 IPV6_VIP = IPV6_SUBNET[100]
 VIP_PORT = 80
 BACKEND_PORT = 8080
-CLIENT, WATCHER = "client", "watch"
-_FIRST_NODE, _FIRST_BACKEND = 11, 21
+CLIENT = "client"
+WATCHER = "watch"
+_FIRST_NODE = 11
+_FIRST_BACKEND = 21
 _OTHER_ADDRESSES = 32  # one bit of the address: .11 becomes .43, and .43 becomes .11
 
 
 @define
 class Plan:
-    """The lab to build: names and addresses of the hosts.
+    """Describes the lab to build: the names and addresses of the hosts, and these options.
 
-    `more_vips` are for the native format: a group of its own each, or with `is_one_group` all in one; nothing balanced.
-    `is_filtered`: the switch has br_netfilter. `serves_on_nodes`: a web server runs on every node, for a subject that
-    balances nothing. `is_load`: the backends are a part of the load and run at ordinary priority. `services`: so many
-    Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
-    listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
-    follows an nginx on the nodes, by a health check. `uses_vrrp`: kubevip elects by VRRP, and keepalived has its
-    interval. `is_routed`: the nodes announce by BGP, to a router between them and the client. `more_balancers` are
-    lines of the native format. `has_ipv6`: the backends, too, have addresses of IPv6. `has_second_device`: each group
-    also has an address on a second device of the nodes.
+    - `more_vips`: further virtual IPs, without load balancers (native format only). Each has its own group, unless
+      `is_one_group` is set.
+    - `is_filtered`: the switch uses br_netfilter.
+    - `serves_on_nodes`: every node runs a web server, for a subject that has no load balancer.
+    - `is_load`: the backends are part of the load, and run at normal priority.
+    - `services`: the number of Kubernetes Services to serve. Each has its own address, and with `balances_services` a
+      listener.
+    - `observers`: the observers that the nodes run, with their defaults.
+    - `follows_nginx`: a health check ties the address to an nginx on each node.
+    - `uses_vrrp`: kubevip elects by VRRP, and keepalived uses the same advertisement interval.
+    - `is_routed`: the nodes announce by BGP to a router between them and the client.
+    - `more_balancers`: further load balancers, as lines of the native format.
+    - `has_ipv6`: the backends also have IPv6 addresses.
+    - `has_second_device`: each group also has an address on a second interface of the nodes.
     """
 
     nodes: dict[str, IPv4Address]
@@ -98,11 +105,11 @@ class Lab:
 
     @property
     def watcher(self) -> Host:
-        """The host that asks who has the virtual IP; the client's own probes would refresh its neighbour table."""
+        """The host that sends ARP probes. Probes from the client would refresh the client's neighbour table."""
         return self.network.hosts[WATCHER]
 
     def add_spare(self) -> str:
-        """Add the host of one more node, with a second device, on which nothing runs; return its name."""
+        """Add a host for one more node, with a second interface and no daemon. Return its name."""
         name = f"n{len(self.nodes) + 1}"
         self.network.add_host(name, SUBNET[_FIRST_NODE + len(self.nodes)])
         self.network.add_second_device(name)
@@ -116,9 +123,9 @@ class Lab:
 
 @contextmanager
 def open_lab(what: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Generator[Lab]:
-    """Build the network, start backends, then the subject on every node. Everything is killed when left.
+    """Build the network, start the backends, then start the subject on every node. Kill everything on exit.
 
-    Only inside a sandbox (`sandbox.call`).
+    Call this only inside a sandbox (`sandbox.call`).
     """
     with open_network(is_filtered=what.is_filtered) as network:
         for name, address in what.nodes.items():

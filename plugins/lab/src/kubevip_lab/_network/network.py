@@ -1,9 +1,9 @@
-"""The lab's network: hosts on one switch, and the faults of their links.
+"""The lab's network: hosts on one switch, and the faults that can be injected into their links.
 
-The switch is a bridge in the namespace of the process that builds it, which must be the first process of a sandbox
-(`sandbox.call`): there is then no device of the machine in sight. Each host is a namespace without a name, held by
-an open descriptor, and joined to the bridge by a pair of virtual Ethernet devices, `e0` on the host and the host's
-name on the switch.
+The switch is a bridge in the namespace of the process that builds it. That process must be the first process of a
+sandbox (`sandbox.call`), so that it cannot touch the machine's own interfaces. Each host is an unnamed network
+namespace that an open descriptor keeps alive. A veth pair connects it to the bridge: the host's end is called `e0`, and
+the switch's end has the host's name.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 SUBNET = IPv4Network("10.77.0.0/16")
 
-# A host of the lab answers for its own address only, whatever the distribution's defaults are; short-lived
-# connections of the probers need ports.
+# Fixed sysctls make the hosts behave the same on every distribution. The probers need many ports for their short-lived
+# connections.
 _SETTINGS = {
     "ipv4/tcp_congestion_control": "reno",
     "ipv4/ip_local_port_range": "1024 65500",
@@ -44,15 +44,19 @@ _SETTINGS = {
 }
 
 _ETH_P_ARP = 0x0806
-_IFA_F_NODAD = 0x02  # linux/if_addr.h: the kernel asks no neighbour whether it has the address
+_IFA_F_NODAD = 0x02  # linux/if_addr.h: skip duplicate address detection
 _BRIDGE = "switch"
 _SECOND_BRIDGE = "switch2"
 _TABLE = "lab"
 _NFPROTO_UNSPEC = 0
-_NFPROTO_INET, _NFPROTO_BRIDGE = 1, 7
-_META_IIFNAME, _META_OIFNAME = 6, 7
-_NF_DROP, _NF_ACCEPT = 0, 1
-_VERDICT_REGISTER, _REGISTER_1 = 0, 1
+_NFPROTO_INET = 1
+_NFPROTO_BRIDGE = 7
+_META_IIFNAME = 6
+_META_OIFNAME = 7
+_NF_DROP = 0
+_NF_ACCEPT = 1
+_VERDICT_REGISTER = 0
+_REGISTER_1 = 1
 _EQUAL = 0
 _IFNAMSIZ = 16
 
@@ -76,7 +80,7 @@ class Network:
 
     def plug(self, host: Host) -> None:
         """Create a host's interface, with the addresses that `host` names; its link is up."""
-        with _translated(f"add host {host.name}"):
+        with _translate_errors(f"add host {host.name}"):
             peer = {"ifname": DEVICE, "net_ns_fd": host.namespace, "address": host.mac}
             self._route.link("add", ifname=host.name, kind="veth", peer=peer)
             self._route.link("set", index=self._port(host.name), master=self._bridge, state="up")
@@ -91,28 +95,28 @@ class Network:
     def add_ipv6(self, name: str) -> None:
         """Give the host an IPv6 address as well."""
         host = self.hosts[name]
-        with _translated(f"give {name} an IPv6 address"), host.netlink() as inside:
+        with _translate_errors(f"give {name} an IPv6 address"), host.netlink() as inside:
             device = inside.link_lookup(ifname=DEVICE)[0]
             prefix = IPV6_SUBNET.prefixlen
             inside.addr("add", index=device, address=str(host.ipv6_address), prefixlen=prefix, flags=_IFA_F_NODAD)
 
     def forward(self, name: str) -> None:
-        """Let the host pass packets on."""
+        """Enable IP forwarding on the host."""
         with self.hosts[name].entered():
             _apply({"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1"})
 
     def park(self, name: str, address: IPv4Address | IPv6Address) -> None:
-        """Give the host an address on `lo` for which it answers no neighbour, as a backend of direct return has."""
-        with _translated(f"give {name} the address {address}"), self.hosts[name].netlink() as inside:
+        """Put an address on the host's `lo` without answering ARP for it, as a DSR backend does."""
+        with _translate_errors(f"give {name} the address {address}"), self.hosts[name].netlink() as inside:
             _apply({"ipv4/conf/all/arp_ignore": "1", "ipv4/conf/all/arp_announce": "2"})
             device = inside.link_lookup(ifname="lo")[0]
             inside.addr("add", index=device, address=str(address), prefixlen=address.max_prefixlen)
 
     def translate(self, name: str, router: str, address: IPv4Address | IPv6Address) -> None:
-        """Let the host reach an address through `router`, which tracks its connections and hides it (NAT)."""
+        """Route the host's traffic for `address` through `router`, which masquerades it (NAT)."""
         via = self.hosts[router]
         self.forward(router)
-        with _translated(f"make {router} a router with NAT"):
+        with _translate_errors(f"make {router} a router with NAT"):
             with via.entered(), _nft(_NFPROTO_INET) as nft:
                 _apply({f"ipv4/conf/{DEVICE}/send_redirects": "0"})
                 nft.table("add", name=_TABLE)
@@ -124,23 +128,23 @@ class Network:
                 inside.route("add", dst=f"{address}/{address.max_prefixlen}", gateway=str(gateway))
 
     def add_spy(self, name: str) -> None:
-        """Give the host a second device, which no fault touches.
+        """Give the host an extra interface for observation, which no fault affects.
 
-        The device has no address. Linux answers ARP for an address of the host on any device. So the host answers a
-        request from `spy_socket` exactly when it would answer on its link, be that up or not.
+        The interface has no address. Linux answers ARP for any local address on any interface. So a request from
+        `spy_socket` shows whether the host claims an address, even while its main link is down.
         """
         self._add_device(name, "spy")
 
     def add_second_device(self, name: str) -> None:
-        """Connect the host to the second switch, which no fault touches. The device has no address."""
+        """Connect the host to the second switch, which no fault affects. The interface has no address."""
         self._add_device(name, SECOND_DEVICE)
-        with _translated(f"connect {name} to the second switch"):
+        with _translate_errors(f"connect {name} to the second switch"):
             if not self._route.link_lookup(ifname=_SECOND_BRIDGE):
                 self._route.link("add", ifname=_SECOND_BRIDGE, kind="bridge", state="up")
             self._route.link("set", index=self._port(f"{SECOND_DEVICE}-{name}"), master=self._port(_SECOND_BRIDGE))
 
     def _add_device(self, name: str, device: str) -> None:
-        with _translated(f"give {name} the device {device}"):
+        with _translate_errors(f"give {name} the device {device}"):
             port = f"{device}-{name}"
             host = self.hosts[name]
             self._route.link("add", ifname=port, kind="veth", peer={"ifname": device, "net_ns_fd": host.namespace})
@@ -149,30 +153,30 @@ class Network:
                 inside.link("set", index=inside.link_lookup(ifname=device)[0], state="up")
 
     def delete_device(self, name: str, device: str = DEVICE) -> None:
-        """Delete a device of the host, and with it its addresses and routes."""
-        with _translated(f"delete the device {device} of {name}"), self.hosts[name].netlink() as inside:
+        """Delete an interface of the host, and with it its addresses and routes."""
+        with _translate_errors(f"delete the device {device} of {name}"), self.hosts[name].netlink() as inside:
             inside.link("del", index=inside.link_lookup(ifname=device)[0])
 
     def spy_socket(self, name: str) -> socket.socket:
-        """Return a new socket for ARP at the other end of the device that `add_spy` made."""
+        """Return a new ARP socket on the switch's end of the interface that `add_spy` created."""
         packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
         packets.bind((f"spy-{name}", _ETH_P_ARP))
         return packets
 
     def cut(self, name: str) -> None:
         """Set the host's link down at the switch; the host sees that its carrier is lost."""
-        with _translated(f"cut the link of {name}"):
+        with _translate_errors(f"cut the link of {name}"):
             self._route.link("set", index=self._port(name), state="down")
 
     def restore(self, name: str) -> None:
         """Set the host's link up again."""
-        with _translated(f"restore the link of {name}"):
+        with _translate_errors(f"restore the link of {name}"):
             self._route.link("set", index=self._port(name), state="up")
 
     def forget_addresses(self, name: str) -> None:
         """Remove every address that the host was not built with, as a reboot would."""
         host = self.hosts[name]
-        with _translated(f"take addresses off {name}"), host.netlink() as inside:
+        with _translate_errors(f"take addresses off {name}"), host.netlink() as inside:
             devices = [*inside.link_lookup(ifname=DEVICE), *inside.link_lookup(ifname=SECOND_DEVICE)]
             for message in [it for device in devices for it in inside.get_addr(index=device)]:
                 address = ip_address(message.get_attr("IFA_ADDRESS"))
@@ -181,12 +185,20 @@ class Network:
 
     def flush_firewall(self, name: str) -> None:
         """Delete all of the host's tables in nf_tables, by the request that `nft flush ruleset` sends."""
-        with _translated(f"flush the firewall of {name}"), self.hosts[name].entered(), _nft(_NFPROTO_UNSPEC) as nft:
+        with (
+            _translate_errors(f"flush the firewall of {name}"),
+            self.hosts[name].entered(),
+            _nft(_NFPROTO_UNSPEC) as nft,
+        ):
             nft.table("del")
 
     def has_firewall(self, name: str) -> bool:
         """Return whether the host has a table in nf_tables."""
-        with _translated(f"read the firewall of {name}"), self.hosts[name].entered(), _nft(_NFPROTO_UNSPEC) as nft:
+        with (
+            _translate_errors(f"read the firewall of {name}"),
+            self.hosts[name].entered(),
+            _nft(_NFPROTO_UNSPEC) as nft,
+        ):
             return bool([*nft.get_tables()])
 
     def partition(self, name: str, others: Iterable[str], *, is_one_way: bool = False) -> None:
@@ -195,7 +207,7 @@ class Network:
         With `is_one_way` the frames from `others` arrive. Replaces an earlier partition.
         """
         self.heal()
-        with _translated(f"part {name} from other hosts"), _nft() as nft:
+        with _translate_errors(f"part {name} from other hosts"), _nft() as nft:
             nft.table("add", name=_TABLE)
             nft.chain("add", table=_TABLE, name="forward", hook="forward", type="filter", policy=_NF_ACCEPT)
             for other in others:
@@ -204,7 +216,7 @@ class Network:
 
     def heal(self) -> None:
         """End a partition, if there is one."""
-        with _translated("end a partition"), _nft() as nft:
+        with _translate_errors("end a partition"), _nft() as nft:
             try:
                 nft.table("del", name=_TABLE)
             except NetlinkError as error:
@@ -221,11 +233,11 @@ class Network:
 
 @contextmanager
 def open_network(*, is_filtered: bool = False) -> Generator[Network]:
-    """Build an empty network for the block. Afterwards each host vanishes with its last process.
+    """Build an empty network for the block. Afterwards each host disappears with its last process.
 
-    :param is_filtered: the switch passes frames through the packet filter, as a bridge of virtual machines does on a
-        host that also runs Docker or Kubernetes (br_netfilter). It cuts off what follows a packet in its frame.
-    :raises NotPermittedError: the kernel refuses bridges, virtual Ethernet or an address, or has none.
+    :param is_filtered: pass bridged frames through the packet filter (br_netfilter), as on a hypervisor that also runs
+        Docker or Kubernetes. The filter strips any bytes that follow the packet in its frame.
+    :raises NotPermittedError: the kernel refuses or lacks bridges or veth, or refuses an address.
     """
     if os.getpid() != 1:
         raise RuntimeError("a network is built inside a sandbox only: this namespace belongs to the machine")
@@ -233,16 +245,17 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
     with IPRoute() as route:
         plain: Any = route
         try:
-            with _translated("create a bridge"):
+            with _translate_errors("create a bridge"):
                 plain.link("add", ifname=_BRIDGE, kind="bridge")
                 bridge = int(plain.link_lookup(ifname=_BRIDGE)[0])
                 plain.link("set", index=bridge, state="up")
             _set_filter(is_filtered)
-            network._route, network._bridge = plain, bridge
+            network._route = plain
+            network._bridge = bridge
             yield network
         finally:
-            # A namespace goes with its last descriptor and process, its devices with it, but not at once: delete the
-            # devices here now, so that another network can be built.
+            # The kernel removes a namespace and its interfaces asynchronously. Delete the interfaces now, so that the
+            # next network can reuse their names.
             for host in network.hosts.values():
                 for name in (host.name, f"spy-{host.name}", f"{SECOND_DEVICE}-{host.name}"):
                     for index in plain.link_lookup(ifname=name):
@@ -278,7 +291,7 @@ def _new_namespace() -> int:
 
 
 def _apply(settings: dict[str, str]) -> None:
-    """Write sysctls of the namespace this process is in; a kernel that lacks one goes without."""
+    """Write sysctls in the current namespace. Skip those that the kernel lacks or refuses."""
     for name, value in settings.items():
         with suppress(OSError):
             Path("/proc/sys/net", name).write_text(value)
@@ -320,7 +333,7 @@ def _expression(name: str, **attributes: object) -> dict[str, Any]:
 
 
 @contextmanager
-def _translated(what: str) -> Generator[None]:
+def _translate_errors(what: str) -> Generator[None]:
     try:
         yield
     except NetlinkError as error:

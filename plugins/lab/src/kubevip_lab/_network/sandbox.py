@@ -1,13 +1,13 @@
-"""Run a function in a child with namespaces of its own, so that nothing it makes outlives it.
+"""Runs a function in a child process with its own namespaces, so that nothing it creates outlives it.
 
-`call(body)` forks twice: the caller waits for a keeper, the keeper for the first process of a new PID namespace, which
-runs `body` in a new network and mount namespace. When that first process ends, for whatever reason, the kernel kills
-every process of the PID namespace, stopped ones too, and with the last of them go the network namespaces, devices,
-rules and mounts. Each of the three is killed when the one before it ends, so SIGKILL of the caller removes all as
-well. Nothing has a name in the file system, so there is nothing to clean up after a crash.
+`call(body)` forks twice. The caller waits for a supervisor process, and the supervisor waits for the first process (PID
+1) of a new PID namespace. That process runs `body` in new network and mount namespaces. When it exits for any reason,
+the kernel kills every process of the PID namespace, including stopped ones. The network namespaces, interfaces, rules
+and mounts disappear with the last process. Each child is killed when its parent exits, so SIGKILL of the caller also
+removes everything. No namespace has a name in the file system, so a crash leaves nothing to clean up.
 
-Without root it is tried in a user namespace, where this user is root. A step that the machine refuses raises a
-`NotPermittedError` that names the step and what would help.
+Without root, the sandbox uses a user namespace in which the current user is root. If the machine refuses a step, a
+`NotPermittedError` names the step and possible remedies.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ class Interrupted(KubevipError):
 def call(body: Callable[[], ResultT]) -> ResultT:
     """Run `body` in a sandbox and return its result, which must be JSON-compatible.
 
-    The process must have one thread. Signals: SIGINT goes on to the body as KeyboardInterrupt, SIGTERM and SIGHUP end
-    the sandbox at once and then this process with status 128 + number. When this returns or raises, no process of the
-    sandbox is left.
+    The calling process must have only one thread. SIGINT reaches the body as KeyboardInterrupt. SIGTERM and SIGHUP kill
+    the sandbox at once, and then this process exits with status 128 + signal number. When this function returns or
+    raises, no process of the sandbox is left.
 
     :raises NotPermittedError: the machine refuses a step; or the body raised it.
     :raises Interrupted: after Ctrl-C.
@@ -57,20 +57,20 @@ def call(body: Callable[[], ResultT]) -> ResultT:
     sys.stdout.flush()
     sys.stderr.flush()
     reading, writing = os.pipe()
-    keeper = os.fork()
-    if keeper == 0:
+    supervisor = os.fork()
+    if supervisor == 0:
         os.close(reading)
-        _keep(body, writing)
+        _run_supervisor(body, writing)
     os.close(writing)
     with os.fdopen(reading, "rb") as reports:
-        result: ResultT = _attend(keeper, reports)
+        result: ResultT = _collect_result(supervisor, reports)
     return result
 
 
-def _attend(keeper: int, reports: IO[bytes]) -> Any:
-    """Wait for the keeper and turn its reports into a result; Any: JSON."""
-    first: int | None = None  # a descriptor of it: its number may be another's once the keeper has reaped it
-    early: list[int] = []  # signals that came before it was known
+def _collect_result(supervisor: int, reports: IO[bytes]) -> Any:
+    """Wait for the supervisor, and turn its JSON reports into a result or an exception."""
+    first: int | None = None  # a pidfd, because the pid may be reused after the supervisor has reaped the process
+    early: list[int] = []  # signals that arrived before the pidfd was open
 
     def forward(number: int, frame: FrameType | None) -> None:
         if first is None:
@@ -99,7 +99,7 @@ def _attend(keeper: int, reports: IO[bytes]) -> Any:
     finally:
         if not outcome:
             forward(signal.SIGKILL, None)
-        _, status = os.waitpid(keeper, 0)
+        _, status = os.waitpid(supervisor, 0)
         if first is not None:
             os.close(first)
         for number, handler in before.items():
@@ -117,8 +117,8 @@ def _attend(keeper: int, reports: IO[bytes]) -> Any:
             raise KubevipError(f"the lab's first process ended without a result (wait status {status})")
 
 
-def _keep(body: Callable[[], object], writing: int) -> None:
-    """Make the namespaces, start the first process in them, reap it; never returns."""
+def _run_supervisor(body: Callable[[], object], writing: int) -> None:
+    """Create the namespaces, start their first process and wait for it. Never returns."""
     parent = os.getppid()
     try:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
@@ -127,12 +127,13 @@ def _keep(body: Callable[[], object], writing: int) -> None:
         kernel.die_with_parent()  # after the user namespace: a change of credentials clears it
         if os.getppid() != parent:
             os._exit(1)
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # it waits until the child has its handler
-        tether, held = os.pipe()  # closes when the keeper ends: covers the moment before the child's own prctl
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # stays pending until the child has a handler
+        # This pipe closes when the supervisor exits, which covers the time before the child calls prctl.
+        tether, held = os.pipe()
         first = os.fork()
         if first == 0:
             os.close(held)
-            _first(body, writing, tether)
+            _run_init(body, writing, tether)
         _report(writing, first=first)
         os.close(writing)
         os.waitpid(first, 0)
@@ -143,7 +144,7 @@ def _keep(body: Callable[[], object], writing: int) -> None:
     os._exit(0)
 
 
-def _first(body: Callable[[], object], writing: int, tether: int) -> None:
+def _run_init(body: Callable[[], object], writing: int, tether: int) -> None:
     """Run the body as the first process of the PID namespace; never returns."""
     try:
         kernel.die_with_parent()
@@ -152,7 +153,7 @@ def _first(body: Callable[[], object], writing: int, tether: int) -> None:
             if os.read(tether, 1) == b"":
                 os._exit(1)
         except BlockingIOError:
-            pass  # the keeper lives
+            pass  # the supervisor is still running
         for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             signal.signal(number, signal.SIG_DFL)
         signal.signal(signal.SIGINT, _interrupt)
@@ -176,7 +177,7 @@ def _first(body: Callable[[], object], writing: int, tether: int) -> None:
 
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # once: a terminal and the caller both send it
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal and the caller both send it
     raise KeyboardInterrupt
 
 
@@ -192,7 +193,8 @@ def _enter_namespaces() -> None:
             raise _refused("create network, mount and PID namespaces", error) from error
     else:
         return
-    user, group = os.geteuid(), os.getegid()
+    user = os.geteuid()
+    group = os.getegid()
     with _step("create a user namespace"):
         kernel.unshare(kernel.CLONE_NEWUSER)
     with _step("map this user to root in a user namespace"):

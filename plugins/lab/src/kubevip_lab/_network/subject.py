@@ -1,4 +1,4 @@
-"""The subject of the lab's tests: a program that keeps a virtual IP on one of several nodes."""
+"""The interface to the program under test, which keeps a virtual IP on one of several nodes."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from kubevip_lab._network.daemon import Daemon
 
 @define
 class Subject:
-    """A program under test, with its daemon on each node. The lab learns from the network which node holds.
+    """A program under test, with its daemon on each node. The lab finds the holder by probing the network.
 
-    The defaults suit a program of one process that takes no requests.
+    The default methods suit a single-process program that has no control interface.
     """
 
     name: str
@@ -36,9 +36,9 @@ class Subject:
         return ()
 
     def revive(self) -> None:
-        """Start ended daemons again if in real life another program does that; else an ended daemon is an error."""
+        """Restart daemons that have exited, if a supervisor would do so in production. Otherwise do nothing."""
 
     def trouble(self) -> str:
-        """Return why the nodes are not ready, in one line; "" when every node takes part again."""
+        """Return one line that says why the nodes are not ready, or "" if all nodes are ready."""
         missing = [node for node in self.daemons if self.control_process(node) is None]
         return f"{self.name} does not run on {missing[0]}" if missing else ""

@@ -1,1 +1,1 @@
-"""Small programs that run on the hosts: servers, clients that measure, load. Standard library only."""
+"""Small programs that run on the lab's hosts: servers, probers and load generators. Standard library only."""

@@ -1,9 +1,10 @@
-"""A tiny HTTP server that answers with its name: `python -m kubevip_lab._programs.backend NAME ADDRESS PORT [load]`.
+"""A minimal HTTP server that responds with its own name. Uses the standard library only.
 
-Standard library only. One process, one loop; answers every request with the name as the body and keeps a connection
-open until the client asks otherwise. It stands for a server behind a load balancer and does no more than the
-probers need; it is as punctual as they are, since a backend that waits for a processor would look like an outage; not
-so where it is a part of the load.
+Usage: `python -m kubevip_lab._programs.backend NAME ADDRESS PORT [load]`
+
+The server plays a backend of a load balancer. It keeps each connection open until the client asks to close it. It runs
+at real-time priority like the probers, because a backend that waits for a CPU would look like an outage. With `load` it
+is part of the load, and runs at normal priority.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ import sys
 
 from kubevip_lab._programs.priority import become_punctual
 
-_HEAD_LIMIT = 65_536
+_MAX_HEADER_BYTES = 65_536
 
 
 class Connection:
-    """One client. `step` is called when something can be read and says whether it stays open."""
+    """A client connection. Call `step` when the socket is readable; it returns whether the connection stays open."""
 
     def __init__(self, connected: socket.socket, body: bytes) -> None:
         connected.setblocking(False)
@@ -31,9 +32,9 @@ class Connection:
     def step(self) -> bool:
         """Read, and answer the requests that are complete."""
         try:
-            received = self._socket.recv(_HEAD_LIMIT)
+            received = self._socket.recv(_MAX_HEADER_BYTES)
             self._waiting += received
-            is_open = bool(received) and len(self._waiting) <= _HEAD_LIMIT
+            is_open = bool(received) and len(self._waiting) <= _MAX_HEADER_BYTES
             while is_open and b"\r\n\r\n" in self._waiting:
                 head, _, self._waiting = self._waiting.partition(b"\r\n\r\n")
                 is_open = b"connection: close" not in head.lower()
@@ -65,7 +66,7 @@ def serve(name: str, address: str, port: int) -> None:
                 try:
                     connected, _ = listener.accept()
                 except OSError:
-                    continue  # gone before it was taken
+                    continue  # the client left before the accept
                 connections[connected.fileno()] = Connection(connected, body)
                 poll.register(connected, select.EPOLLIN)
 

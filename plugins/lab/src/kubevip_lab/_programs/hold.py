@@ -27,7 +27,8 @@ def hold(address: str, port: int, count: int) -> None:
         for number in range(count):
             connection = socket.create_connection((address, port), _ANSWER_SECONDS)
             connection.sendall(request)
-            opened, by = monotonic(), connection.recv(1024).partition(b"\r\n\r\n")[2].strip()
+            opened = monotonic()
+            by = connection.recv(1024).partition(b"\r\n\r\n")[2].strip()
             connection.setblocking(False)
             connections[connection.fileno()] = (number, opened, connection)
             poll.register(connection, select.EPOLLIN)
@@ -49,7 +50,7 @@ def hold(address: str, port: int, count: int) -> None:
 
 
 if __name__ == "__main__":
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, maximum = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))
     become_punctual()
     hold(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))

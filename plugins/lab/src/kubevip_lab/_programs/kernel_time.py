@@ -1,6 +1,6 @@
-"""When a packet arrived, as the kernel noted it, so that a late reader still has the right time. Standard library.
+"""Reads the kernel's receive timestamps, so that a process that reads a packet late still knows when it arrived.
 
-The kernel stamps each received packet with the wall clock; here it becomes a reading of CLOCK_MONOTONIC.
+The kernel uses the wall clock. This module converts the timestamps to CLOCK_MONOTONIC. Standard library only.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def wall_clock_ahead() -> float:
 
 
 def received_at(ancillary: list[tuple[int, int, bytes]], ahead: float) -> float:
-    """Return the monotonic time of the stamp in a packet's ancillary data; now, when the packet bears none."""
+    """Return the packet's receive time on the monotonic clock, or the current time if it has no timestamp."""
     for level, kind, data in ancillary:
         if level == _SOL_SOCKET and kind == _SO_TIMESTAMPNS:
             seconds, nanoseconds = _STAMP.unpack(data[: _STAMP.size])

@@ -1,4 +1,4 @@
-"""Raises the priority of measuring instruments: the subject may be late, they must not. Standard library."""
+"""Raises the priority of measuring processes, because their delays would look like outages. Standard library only."""
 
 from __future__ import annotations
 

@@ -1,16 +1,18 @@
-"""Probers: `python -m kubevip_lab._programs.probes INTERVAL KIND:SOCKET:EVERY:ADDRESS...`. Standard library only.
+"""Sends probes to a virtual IP at a fixed rate and records the replies. Uses the standard library only.
 
-One process asks from several hosts: each asker is given as an open socket of its host, by the descriptor's number,
-with how (`icmp`, `arp`), at every which tick and about which address it asks. Asking happens at fixed times whatever
-became of earlier probes (an open loop: a prober that waits for answers would ask least while nothing answers, and
-hide the outage). Answers are read at the next tick and bear the time at which the kernel received them
-(`kernel_time`): so the process wakes once a tick, which at 1 ms costs a few per cent of a processor, and reading late
-falsifies nothing. Asking late does; so it runs at real-time priority where that is permitted, and says when it was late
-all the same.
+Usage: `python -m kubevip_lab._programs.probes INTERVAL KIND:SOCKET:EVERY:ADDRESS...`
 
-An asker of the kind `http` has a port in the place of the socket, and a process of its own on the client's host.
+One process can probe from several hosts. Each argument describes one sender: its protocol (`icmp` or `arp`), the
+descriptor of an open socket on its host, the number of ticks between its probes, and the target address. A sender of
+the kind `http` takes a port instead of a socket, and runs in its own process on the client host.
 
-Each answer is a record on standard output (`record`). The process ends when that pipe is closed.
+Probes are sent at fixed times, whether or not earlier probes were answered. A prober that waited for replies would send
+the fewest probes during an outage, and would hide it. Replies are read at the next tick and carry the kernel's receive
+timestamp (see `kernel_time`), so reading late does not distort the result. The process therefore wakes only once per
+tick, which at 1 ms costs a few per cent of a CPU. Sending late does distort the result, so the process runs at
+real-time priority where permitted, and records each late tick.
+
+Each reply becomes a record on standard output (see `record`). The process exits when that pipe is closed.
 """
 
 from __future__ import annotations
@@ -30,32 +32,38 @@ from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, r
 from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._programs.record import ANSWERED, LATE, REFUSED, Records
 
-_SOL_RAW, _ICMP_FILTER = 255, 1  # linux/icmp.h; not in the socket module
-_ECHO_REPLY, _ECHO_REQUEST = 0, 8
+# linux/icmp.h; not in the socket module
+_SOL_RAW = 255
+_ICMP_FILTER = 1
+_ECHO_REPLY = 0
+_ECHO_REQUEST = 8
 _GIVE_UP_SECONDS = 1.0
 
 
-class Asker(Protocol):
-    """One way of asking, from one host."""
+class ProbeSender(Protocol):
+    """Sends probes of one protocol from one host."""
 
     def ask(self, number: int) -> None:
-        """Send probe `number`; never blocks, never raises for a peer that is not there."""
+        """Send probe `number`. Never blocks, and does not raise if the target is unreachable."""
 
     def read_answers(self, ahead: float) -> None:
-        """Record the answers that have arrived; the wall clock is `ahead` seconds before the monotonic one."""
+        """Record the replies that have arrived. The wall clock is `ahead` seconds ahead of the monotonic clock."""
 
 
-class IcmpAsker:
-    """Echo requests (RFC 792) from a raw socket; the sequence number finds the probe of an answer."""
+class IcmpSender:
+    """Sends echo requests (RFC 792) from a raw socket, and matches replies by their sequence number."""
 
     COUNT = 8192
 
-    def __init__(self, asker: int, address: str, sender: socket.socket, records: Records) -> None:
-        self._asker, self._records, self._socket = asker, records, sender
+    def __init__(self, sender_id: int, address: str, sender: socket.socket, records: Records) -> None:
+        self._sender_id = sender_id
+        self._records = records
+        self._socket = sender
         self._address = (address, 0)
-        self._id = (os.getpid() + asker) & 0xFFFF
+        self._id = (os.getpid() + sender_id) & 0xFFFF
         self._packets = [self._packet(sequence) for sequence in range(self.COUNT)]
-        self._number, self._sent = [0] * self.COUNT, [0.0] * self.COUNT
+        self._number = [0] * self.COUNT
+        self._sent = [0.0] * self.COUNT
         sender.setsockopt(_SOL_RAW, _ICMP_FILTER, struct.pack("=I", ~(1 << _ECHO_REPLY) & 0xFFFFFFFF))
 
     def _packet(self, sequence: int) -> bytes:
@@ -67,11 +75,12 @@ class IcmpAsker:
     def ask(self, number: int) -> None:
         """Send one echo request."""
         index = number % self.COUNT
-        self._number[index], self._sent[index] = number, monotonic()
+        self._number[index] = number
+        self._sent[index] = monotonic()
         try:
             self._socket.sendto(self._packets[index], self._address)
         except OSError:
-            pass  # not sent is not answered
+            pass  # an unsent probe counts as unanswered
 
     def read_answers(self, ahead: float) -> None:
         """Record the echo replies."""
@@ -89,35 +98,40 @@ class IcmpAsker:
             if identifier == self._id and index < self.COUNT and (sent := self._sent[index]):
                 self._sent[index] = 0.0  # a duplicate is not a second answer
                 received = received_at(ancillary, ahead)
-                self._records.add(ANSWERED, self._asker, self._number[index], sent, received)
+                self._records.add(ANSWERED, self._sender_id, self._number[index], sent, received)
 
 
-class ArpAsker:
-    """Broadcast requests for the address; records every host that answers.
+class ArpSender:
+    """Broadcasts ARP requests for the address, and records every host that replies.
 
-    ARP has no field that ties an answer to its probe but the asker's protocol address, which the answer repeats
-    (RFC 826). So probes are asked in turn from 64 addresses of the subnet that no host has.
+    ARP has no sequence number, but a reply repeats the IP address of the requester (RFC 826). To match replies to
+    probes, the requests cycle through 64 unused source addresses of the subnet.
     """
 
-    _FIRST, _COUNT = 128, 64
+    _FIRST = 128
+    _COUNT = 64
 
-    def __init__(self, asker: int, address: str, sender: socket.socket, records: Records) -> None:
-        self._asker, self._records, self._socket = asker, records, sender
+    def __init__(self, sender_id: int, address: str, sender: socket.socket, records: Records) -> None:
+        self._sender_id = sender_id
+        self._records = records
+        self._socket = sender
         self._target = socket.inet_aton(address)
         _, kind, _, _, self._mac = sender.getsockname()
         header = b"\xff" * 6 + self._mac + struct.pack("!HHHBBH", kind, 1, 0x0800, 6, 4, 1) + self._mac
         sources = (self._target[:3] + bytes((self._FIRST + index,)) for index in range(self._COUNT))
         self._frames = [header + source + bytes(6) + self._target for source in sources]
-        self._number, self._sent = [0] * self._COUNT, [0.0] * self._COUNT
+        self._number = [0] * self._COUNT
+        self._sent = [0.0] * self._COUNT
 
     def ask(self, number: int) -> None:
         """Broadcast one request."""
         index = number % self._COUNT
-        self._number[index], self._sent[index] = number, monotonic()
+        self._number[index] = number
+        self._sent[index] = monotonic()
         try:
             self._socket.send(self._frames[index])
         except OSError:
-            pass  # not sent is not answered
+            pass  # an unsent probe counts as unanswered
 
     def read_answers(self, ahead: float) -> None:
         """Record the replies of all hosts that claim the address."""
@@ -134,11 +148,11 @@ class ArpAsker:
             if 0 <= index < self._COUNT and (sent := self._sent[index]):
                 received = received_at(ancillary, ahead)
                 by = frame[22:28].hex().encode()
-                self._records.add(ANSWERED, self._asker, self._number[index], sent, received, by)
+                self._records.add(ANSWERED, self._sender_id, self._number[index], sent, received, by)
 
 
-class HttpAsker:
-    """A new connection and one request each time; the answer's body names the backend. `epoll` watches them."""
+class HttpSender:
+    """Opens a new connection and sends one request for each probe. The response body names the backend."""
 
     def __init__(self, address: str, port: int, records: Records) -> None:
         self._records = records
@@ -161,7 +175,7 @@ class HttpAsker:
         connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         ask_for_stamps(connection)
         if connection.connect_ex(self._target) not in (0, errno.EINPROGRESS):
-            connection.close()  # not sent is not answered
+            connection.close()  # an unsent probe counts as unanswered
             return
         probe = (number, now, connection)
         fd = connection.fileno()
@@ -209,11 +223,12 @@ class HttpAsker:
         connection.close()
 
 
-def run(askers: list[tuple[Asker, int]], records: Records, interval: float) -> None:
-    """Let each asker ask at every so many-th tick until the reader of the records has gone."""
-    start, tick = monotonic() + interval, 0
-    asked = [0] * len(askers)
-    connecting = [asker for asker, _ in askers if isinstance(asker, HttpAsker)]
+def run(senders: list[tuple[ProbeSender, int]], records: Records, interval: float) -> None:
+    """Let each sender probe at its own multiple of the tick, until the reader closes the pipe."""
+    start = monotonic() + interval
+    tick = 0
+    asked = [0] * len(senders)
+    connecting = [sender for sender, _ in senders if isinstance(sender, HttpSender)]
     while True:
         due = start + tick * interval
         # select() waits with the clock's resolution; epoll_wait() would round up to whole milliseconds.
@@ -222,39 +237,39 @@ def run(askers: list[tuple[Asker, int]], records: Records, interval: float) -> N
                 each.read_answers(wall_clock_ahead())
         now = monotonic()
         ahead = wall_clock_ahead()
-        for asker, _ in askers:
-            asker.read_answers(ahead)
+        for sender, _ in senders:
+            sender.read_answers(ahead)
         if now - due > interval / 2:
             records.add(LATE, 0, tick, due, now)
             tick = max(tick, math.floor((now - start) / interval))
-        for index, (asker, every) in enumerate(askers):
+        for index, (sender, every) in enumerate(senders):
             if tick % every == 0:
-                asker.ask(asked[index])
+                sender.ask(asked[index])
                 asked[index] += 1
         records.flush(now)
         tick += 1
 
 
 def main() -> None:
-    """Run the askers that the command line names."""
+    """Run the senders that the command line describes."""
     interval, *arguments = sys.argv[1:]
     records = Records()
-    askers: list[tuple[Asker, int]] = []
+    senders: list[tuple[ProbeSender, int]] = []
     for number, argument in enumerate(arguments):
         kind, descriptor, every, address = argument.split(":")
         if kind == "http":
-            _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-            askers.append((HttpAsker(address, int(descriptor), records), int(every)))
+            _, maximum = resource.getrlimit(resource.RLIMIT_NOFILE)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))
+            senders.append((HttpSender(address, int(descriptor), records), int(every)))
             continue
         sender = socket.socket(fileno=int(descriptor))
         sender.setblocking(False)
         ask_for_stamps(sender)
-        make = IcmpAsker if kind == "icmp" else ArpAsker
-        askers.append((make(number, address, sender, records), int(every)))
+        make = IcmpSender if kind == "icmp" else ArpSender
+        senders.append((make(number, address, sender, records), int(every)))
     become_punctual()
     try:
-        run(askers, records, float(interval))
+        run(senders, records, float(interval))
     except BrokenPipeError:
         os._exit(0)
 

@@ -1,7 +1,7 @@
-"""Reads pages on this host every second, and says every few seconds how many answers there were, and which were wrong.
+"""Fetches pages on this host every second, and regularly prints how many responses arrived and which were wrong.
 
-Arguments: WORD=URL for each page; an answer is right when it is complete, has status 200, and holds the word. Each line
-that is printed is a JSON object with the sums so far.
+Each argument is WORD=URL. A response is correct if it is complete, has status 200 and contains the word. Each output
+line is a JSON object with the totals so far.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ import time
 import urllib.error
 import urllib.request
 
-READ_SECONDS, SAY_SECONDS, ANSWER_SECONDS = 1.0, 5.0, 10.0
-MOST_WRONG = 20  # are printed with their reasons
+READ_SECONDS = 1.0
+REPORT_SECONDS = 5.0
+ANSWER_SECONDS = 10.0
+MAX_WRONG = 20  # are printed with their reasons
 
 
 def find_fault(url: str, word: str) -> str:
-    """Read a page; return the fault of the answer, or ""."""
+    """Fetch a page. Return what is wrong with the response, or "" if it is correct."""
     try:
         with urllib.request.urlopen(url, timeout=ANSWER_SECONDS) as answer:
             text = answer.read().decode()
@@ -28,18 +30,22 @@ def find_fault(url: str, word: str) -> str:
 
 def main(pages: list[str]) -> None:
     """Read until killed."""
-    answers, longest, wrong, said_at = 0, 0.0, list[str](), time.monotonic()
+    answers = 0
+    longest = 0.0
+    wrong = list[str]()
+    reported_at = time.monotonic()
     while True:
         for page in pages:
             word, _, url = page.partition("=")
             began = time.monotonic()
             if fault := find_fault(url, word):
                 wrong.append(f"{time.strftime('%H:%M:%S', time.gmtime())} {fault}")
-            answers, longest = answers + 1, max(longest, time.monotonic() - began)
-        if time.monotonic() - said_at >= SAY_SECONDS:
-            said_at = time.monotonic()
+            answers = answers + 1
+            longest = max(longest, time.monotonic() - began)
+        if time.monotonic() - reported_at >= REPORT_SECONDS:
+            reported_at = time.monotonic()
             totals = {"answers": answers, "longest_ms": round(1000 * longest), "wrong": len(wrong)}
-            print(json.dumps({**totals, "first_wrong": wrong[:MOST_WRONG]}), flush=True)
+            print(json.dumps({**totals, "first_wrong": wrong[:MAX_WRONG]}), flush=True)
         time.sleep(READ_SECONDS)  # noqa: TID251 -- there is no event loop here
 
 

@@ -1,9 +1,12 @@
-"""The fixed-size records that probers write to their pipe. Standard library only.
+"""The fixed-size records that probers write to their pipe. Uses the standard library only.
 
-A record is `kind, asker, number, sent, received, by`: which of the process's askers it is about (0 where there is one),
-the number of the probe (probes are counted as they are asked, an interval apart unless the prober was kept from
-asking in time), two readings of CLOCK_MONOTONIC in seconds, which all processes of a machine share, and up to 16 bytes
-of detail.
+A record has these fields:
+
+- `kind`: one of the constants below.
+- `sender_id`: the index of the sender within its process.
+- `number`: the probe's sequence number. Consecutive probes are one interval apart, unless the prober was delayed.
+- `sent`, `received`: seconds on CLOCK_MONOTONIC, which all processes of a machine share.
+- `by`: up to 16 bytes of detail.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ OPENED = b"o"
 """A connection that is to be held open is open and was answered by the backend `by`."""
 
 CLOSED = b"c"
-"""A held connection ended: opened at `sent`, heard of its end at `received`, `by` "fin" or "reset"."""
+"""A held connection ended. It opened at `sent` and ended at `received`; `by` is "fin" or "reset"."""
 
 LATE = b"l"
 """The prober itself was late: probe due at `sent`, asked at `received`."""
@@ -38,9 +41,9 @@ class Records:
         self._waiting = bytearray()
         self._flushed = 0.0
 
-    def add(self, kind: bytes, asker: int, number: int, sent: float, received: float, by: bytes = b"") -> None:
+    def add(self, kind: bytes, sender_id: int, number: int, sent: float, received: float, by: bytes = b"") -> None:
         """Add one record."""
-        self._waiting += RECORD.pack(kind, asker, number, sent, received, by)
+        self._waiting += RECORD.pack(kind, sender_id, number, sent, received, by)
 
     def flush(self, now: float) -> None:
         """Write the buffered records, at most every 20 ms: a reader is woken less often.

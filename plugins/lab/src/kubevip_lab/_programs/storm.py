@@ -1,8 +1,10 @@
-"""As many requests as can be: `python -m kubevip_lab._programs.storm ADDRESS PORT CONNECTIONS`. Standard library only.
+"""Sends HTTP requests as fast as possible, to put a proxy under load. Uses the standard library only.
 
-Keeps CONNECTIONS connections busy: each asks again as soon as it is answered, and every hundredth time on a new
-connection. Records each second how many were answered (`ANSWERED`, the count in `number`). At ordinary priority:
-it is the load, not the measurement.
+Usage: `python -m kubevip_lab._programs.storm ADDRESS PORT CONNECTIONS`
+
+Each connection sends its next request as soon as the response arrives, and is replaced after 100 requests. Every second
+the program writes an `ANSWERED` record whose `number` is the count of responses. It runs at normal priority, because it
+only generates load.
 """
 
 from __future__ import annotations
@@ -39,7 +41,8 @@ class Storm:
             connection.sendall(self._request)
         except OSError:
             return
-        self._sockets[connection.fileno()], self._left[connection.fileno()] = connection, _REQUESTS
+        self._sockets[connection.fileno()] = connection
+        self._left[connection.fileno()] = _REQUESTS
         self._poll.register(connection, select.EPOLLIN)
 
     def serve(self, seconds: float, count: int) -> None:
@@ -67,11 +70,14 @@ class Storm:
 
 
 def main() -> None:
-    """Ask as the command line says, until killed."""
-    address, port, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+    """Send requests until killed."""
+    address = sys.argv[1]
+    port = int(sys.argv[2])
+    count = int(sys.argv[3])
     storm = Storm(address, port)
     while True:
-        began, before = monotonic(), storm.answered
+        began = monotonic()
+        before = storm.answered
         storm.serve(_SECONDS, count)
         os.write(1, RECORD.pack(ANSWERED, 0, storm.answered - before, began, monotonic(), b""))
 

@@ -1,1 +1,1 @@
-"""Faults one after the other: harm the holder, wait for the next, repair, measure."""
+"""Measures failovers in rounds: inject a fault into the holder, wait for a new holder, and repair the fault."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 
-#: Runnable processes for each processor, in the mean of the last minute, beyond which a lab's own timings suffer.
+#: Above this one-minute load average per CPU, the lab's own timing becomes unreliable.
 BUSY_LOAD = 1.5
 
 
 def busy_note() -> str:
     """Return a note on this machine's load for a message about a timeout; "" when the load is low."""
-    load, processors = os.getloadavg()[0], len(os.sched_getaffinity(0))
+    load = os.getloadavg()[0]
+    processors = len(os.sched_getaffinity(0))
     if load <= BUSY_LOAD * processors:
         return ""
     return (

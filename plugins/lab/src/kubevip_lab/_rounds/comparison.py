@@ -1,4 +1,4 @@
-"""Figures of several subjects and faults side by side: rows for machines, a table for people."""
+"""Compares the measurements of several subjects and faults, as JSON rows and as a table."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ class Row:
 
 
 def compare(figures: Iterable[Figures]) -> list[Row]:
-    """Return a row for each fault, way of asking and subject, in the order of the figures.
+    """Return a row for each fault, probe protocol and subject, in the order of the figures.
 
-    The first subject of a fault is compared with the second; the others stand alone.
+    For each fault, only the first subject gets a ratio, which compares it with the second subject.
     """
     by_fault: dict[str, list[Figures]] = {}
     for each in figures:
@@ -89,7 +89,7 @@ class Comparison(Result):
         return all(each.is_good for each in self.figures if each.subject == self.figures[0].subject)
 
     def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints: that of the one measurement, or rows and all measurements."""
+        """Return the object that `--json` prints: a single measurement, or the rows and all measurements."""
         about: dict[str, object] = {"machine": asdict(self.machine), "timing": self.timing}
         if len(self.figures) == 1:
             return {**self.figures[0].report(), **about}
@@ -97,7 +97,7 @@ class Comparison(Result):
         return {**about, "rows": rows, "measurements": [each.report() for each in self.figures]}
 
     def summary(self) -> Iterator[str]:
-        """Yield the rows as a table with a heading; nothing for one measurement, which has shown its rounds."""
+        """Yield the comparison table. Yield nothing for a single measurement, whose rounds were already shown."""
         if len(self.figures) == 1:
             return
         yield table_line(("CASE", "SUBJECT", "MEDIAN", "WORST", "RATIO", "TWO HOLDERS"), _WIDTHS)

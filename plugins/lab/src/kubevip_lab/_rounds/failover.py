@@ -1,4 +1,4 @@
-"""`kubevip lab failover`: the same fault again and again, and the outages that a client saw."""
+"""`kubevip lab failover`: injects the same fault repeatedly, and measures the outages that a client sees."""
 
 from __future__ import annotations
 
@@ -76,12 +76,13 @@ def measure(
     hold: float,
     timelines: Path | None = None,
 ) -> Figures:
-    """Let one fault happen `rounds` times; probers ask every `interval` seconds. It lasts `hold` seconds or more.
+    """Inject one fault `rounds` times, while the probers send a probe every `interval` seconds.
 
-    With `timelines` a directory, the second after each fault is written to `round-N.txt` in it: frames and log lines.
+    Each fault is repaired `hold` seconds or more after the failover. If `timelines` is a directory, the frames and log
+    lines that follow each fault are written to `round-N.txt` there.
 
-    :raises KubevipError: when the nodes are not ready within `timeout` seconds before a round or after one; before
-        the first one START_SECONDS at least.
+    :raises KubevipError: the nodes are not ready within `timeout` seconds before or after a round. The first round
+        waits at least START_SECONDS.
     """
     done: list[Round] = []
     with ExitStack() as stack:
@@ -99,13 +100,13 @@ def measure(
                 show.report_progress(f"round {number + 1} of {rounds}: {text}")
 
             result = run_round(
-                lab, watch, FAULTS[fault], holder, timeout, keep_open=keep_open, hold=hold, say=report_round
+                lab, watch, FAULTS[fault], holder, timeout, keep_open=keep_open, hold=hold, report_line=report_round
             )
             done.append(result)
             if wire is not None and timelines is not None:
                 logs = [daemon.log for daemon in lab.subject.daemons.values()]
                 at = datetime.fromisoformat(result.at)
-                events = [*wire.frames, *_silences(result, at.timestamp()), *_claims(lab, watch)]
+                events = [*wire.frames, *_find_silences(result, at.timestamp()), *_find_arp_claims(lab, watch)]
                 write_timeline(timelines / f"round-{number + 1}.txt", events, logs, at, _TIMELINE_SECONDS)
                 wire.frames.clear()
             show.add(result)
@@ -118,7 +119,7 @@ def measure(
     return figures
 
 
-def _silences(result: Round, at: float) -> Iterator[tuple[float, str, str]]:
+def _find_silences(result: Round, at: float) -> Iterator[tuple[float, str, str]]:
     """Yield when the client's longest silences began and ended, in wall-clock seconds."""
     for what, after, outage in (
         ("ping", result.outage_after_ms, result.outage_ms),
@@ -128,7 +129,7 @@ def _silences(result: Round, at: float) -> Iterator[tuple[float, str, str]]:
         yield at + (after + outage) / 1000, CLIENT, f"the longest silence to {what} ends after {outage} ms"
 
 
-def _claims(lab: Lab, watch: Watch) -> Iterator[tuple[float, str, str]]:
+def _find_arp_claims(lab: Lab, watch: Watch) -> Iterator[tuple[float, str, str]]:
     """Yield when a host began and ceased to answer ARP for the address, in wall-clock seconds."""
     offset = datetime.now(UTC).timestamp() - monotonic()
     for held in stretches(watch.probers["arp"].since(0), watch.interval):

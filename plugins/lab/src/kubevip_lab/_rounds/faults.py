@@ -1,6 +1,6 @@
-"""The faults that can hit the node that holds the address, and their repairs.
+"""The faults that the lab can inject into the holder of an address, and their repairs.
 
-Each fault is two functions of the lab and a node. After `repair` the nodes get ready again by themselves.
+Each fault has two functions, `inject` and `repair`. After `repair`, the nodes recover without further help.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _STOP_SECONDS = 15.0  # as long as a service manager would wait
 
 @frozen(kw_only=True)
 class Fault:
-    """One fault. `done` and `undone` are said of the node: "n1 frozen", "n1 resumed".
+    """One fault. `done` and `undone` follow the node's name in the output: "n1 frozen", "n1 resumed".
 
-    `may_stay`: the same node may hold the address again without anything being wrong. `rest_seconds`: the pause
-    before the fault is repeated.
+    `may_stay` means that the same node may legitimately hold the address again. `rest_seconds` is the pause before the
+    fault is repeated.
     """
 
     name: str
@@ -47,7 +47,7 @@ def _kill(lab: Lab, node: str) -> None:
 
 
 def _kill_all(lab: Lab, node: str) -> None:
-    # Stopped first: else a process that outlives another by a moment might act on its death.
+    # Stop all processes first. Otherwise one process could react to the death of another.
     _freeze(lab, node)
     lab.subject.daemons[node].kill()
 
@@ -76,8 +76,8 @@ def _restart(lab: Lab, node: str) -> None:
     lab.subject.daemons[node].start()
 
 
-def _start_anew(lab: Lab, node: str) -> None:
-    # A keeper would start its control process by itself, but later each time that it dies within seconds.
+def _stop_and_start(lab: Lab, node: str) -> None:
+    # The keeper would restart the control process itself, but it backs off when that process keeps dying.
     if lab.subject.daemons[node].pid is not None:
         _terminate(lab, node)
     _restart(lab, node)
@@ -106,7 +106,7 @@ def _move(lab: Lab, node: str) -> None:
     if not others:
         raise KubevipError(f"the address cannot move: {node} is the only node")
     refusals: list[KubevipError] = []
-    for other in others:  # one that was cut off in the last round is not fit again at once
+    for other in others:  # a node that was cut off in the last round may still be unfit
         try:
             lab.subject.move(node, other)
         except KubevipError as error:
@@ -123,9 +123,9 @@ FAULTS: Mapping[str, Fault] = {
         Fault(
             name="kill",
             done="control process killed",
-            undone="started anew",
+            undone="started again",
             inject=_kill,
-            repair=_start_anew,
+            repair=_stop_and_start,
             may_stay=True,
         ),
         Fault(name="killall", done="all processes killed", undone="started again", inject=_kill_all, repair=_restart),

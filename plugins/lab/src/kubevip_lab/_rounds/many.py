@@ -1,4 +1,4 @@
-"""`kubevip lab many`: thousands of addresses, and how long a client misses each when their node dies or is stopped."""
+"""`kubevip lab many`: measures the outage of each of thousands of addresses when their holder dies or stops."""
 
 from __future__ import annotations
 
@@ -33,23 +33,23 @@ if TYPE_CHECKING:
 DONE = {"kill": "control process killed", "crash": "all processes killed, link cut", "term": "stopped (SIGTERM)"}
 """The description of each fault of `plugin.MANY_FAULTS`."""
 
-_BEFORE_SECONDS = 0.3  # so long the client asks for the addresses that will move before they do
+_BEFORE_SECONDS = 0.3  # the client pings the watched addresses this long before the fault
 _AFTER_SECONDS = 0.5
 _SETTLE_SECONDS = 3.0
 _MOVE_SECONDS = 30.0
 _EXIT_SECONDS = 1.0
-_SAY_SECONDS = 10.0
-_PAUSE_SECONDS = 1.0  # between two probes to the nodes how they are: an answer names every address
+_REPORT_SECONDS = 10.0
+_PAUSE_SECONDS = 1.0  # between two status requests, which are costly because a status lists every address
 
 
 @frozen(kw_only=True)
 class Move:
-    """The effect of one fault on the addresses of the node that held most.
+    """The effect of one fault on the addresses of the node that held the most addresses.
 
-    `median_ms` and `worst_ms` are their silences. `missing` counts those that no other node answered for within half a
-    minute. `two_holders_ms`: from the first to the last probe that two nodes answered, 0 for none. `terms` counts
-    the elections until all nodes took part again, `log_lines` the lines that the nodes logged until all addresses had
-    moved. `client_late_ms`: by how much the client was itself late at worst.
+    `median_ms` and `worst_ms` describe their outages. `missing` counts the addresses that no other node answered for
+    within 30 seconds. `two_holders_ms` is the time from the first to the last probe that two nodes answered, or 0.
+    `terms` counts the elections until all nodes were ready again. `log_lines` counts the lines logged until all
+    addresses had moved. `client_late_ms` is the longest delay of the client itself.
     """
 
     fault: str
@@ -65,10 +65,10 @@ class Move:
 
 @frozen(kw_only=True)
 class Case:
-    """One product. `held` addresses were held `held_seconds` after the start.
+    """The results for one product. It held `held` addresses `held_seconds` after the start.
 
-    `terms` and `log_lines` are until all nodes took part. `cpu_percent`: the part of one processor that all
-    nodes used at rest. `problem`: why the measurement ended early, or "".
+    `terms` and `log_lines` are counted until all nodes were ready. `cpu_percent` is the idle CPU usage of all nodes
+    together, in per cent of one CPU. `problem` says why the measurement ended early, or is "".
     """
 
     subject: str
@@ -84,7 +84,7 @@ class Case:
 
 @frozen(kw_only=True)
 class Many(Result):
-    """The results for so many addresses. Of `groups`, "one" or "own", only kubevip has a choice."""
+    """The result of `kubevip lab many`. `groups` is "one" or "own", and applies only to kubevip."""
 
     addresses: int
     groups: str
@@ -109,17 +109,19 @@ def measure_many(
     timeout: float,
     stress_seconds: float = 0.0,
 ) -> Case:
-    """Wait until the nodes, which were just started, hold all addresses; measure them at rest; let `faults` happen.
+    """Wait until the new nodes hold all addresses, measure their idle cost, then inject `faults`.
 
-    Before the faults kubevip is under stress for `stress_seconds`.
-    When they do not hold all within `timeout` seconds, or are not ready within as many, that is the result.
+    Before the faults, kubevip runs under stress for `stress_seconds`. If the nodes do not hold all addresses or do not
+    get ready within `timeout` seconds, the result reports that as its `problem`.
     """
-    started, name = monotonic(), lab.subject.name
+    started = monotonic()
+    name = lab.subject.name
     become_punctual()
     with open_pinger(lab.client, addresses) as pinger:
         show.report_progress(f"{name}: waiting until {len(addresses)} addresses are held")
         pinger.pump(timeout, lambda: not pinger.due or bool(_ended(lab)))
-        held, seconds = len(addresses) - len(pinger.due), max(max(pinger.came) - started, 0.0)
+        held = len(addresses) - len(pinger.due)
+        seconds = max(max(pinger.came) - started, 0.0)
         show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
@@ -129,13 +131,13 @@ def measure_many(
             case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))
             if rest_seconds:
                 case = evolve(case, cpu_percent=_at_rest(lab, pinger, rest_seconds))
-                show.report_progress(f"{name}: at rest all nodes together use {case.cpu_percent} % of a processor")
+                show.report_progress(f"{name}: at rest all nodes together use {case.cpu_percent} % of a CPU")
             if stress_seconds and isinstance(lab.subject, Kubevip):
                 case = evolve(case, stress=run_stress(lab.subject, lab.client, show, pinger, stress_seconds))
                 show.report_progress(f"{name}: {case.stress}")
             for fault in faults:
                 case = evolve(case, moves=(*case.moves, move_addresses(lab, show, pinger, fault, timeout)))
-                show.report_progress(f"{name}: {_sentence(case.moves[-1])}")
+                show.report_progress(f"{name}: {_describe_move(case.moves[-1])}")
         except KubevipError as error:
             case = evolve(case, problem=str(error), log_lines=case.log_lines or _log_lines(lab))
             show.report_progress(f"{name}: {error}")
@@ -143,13 +145,16 @@ def measure_many(
 
 
 def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: float) -> Move:
-    """Hit the node that holds most addresses, wait until other nodes hold them, and repair the damage."""
+    """Inject a fault into the node with the most addresses, wait until they have moved, and repair the fault."""
     (mac, _), *_ = Counter(pinger.holders).most_common(1)
     node = lab.node_of(mac.hex())
     if node is None:
         raise KubevipError(f"{mac.hex(':')} answers for most addresses, and is not a node")
-    daemon, terms, log_lines = lab.subject.daemons[node], _terms(lab), _log_lines(lab)
-    tree, control = daemon.tree(), lab.subject.control_process(node)
+    daemon = lab.subject.daemons[node]
+    terms = _terms(lab)
+    log_lines = _log_lines(lab)
+    tree = daemon.tree()
+    control = lab.subject.control_process(node)
     tenures = lab.subject.counters().tenures if isinstance(lab.subject, Kubevip) else {}
     has_many_groups = sum(holder == node for holder, _ in tenures) > WIDE_SAMPLE
     pinger.watch_over(mac, may_be_in_parts=fault == "term" and has_many_groups)
@@ -163,13 +168,15 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
         os.kill(tree[0], signal.SIGTERM)
     pinger.pump(_MOVE_SECONDS, lambda: not pinger.due)
     pinger.pump(_AFTER_SECONDS)
-    silences, missing, late_seconds = pinger.silences(), len(pinger.due), pinger.late_seconds
+    silences = pinger.silences()
+    missing = len(pinger.due)
+    late_seconds = pinger.late_seconds
     log_lines = _log_lines(lab) - log_lines
     if fault == "crash":
         daemon.reap(tree)
     FAULTS["poweroff" if fault == "crash" else fault].repair(lab, node)
     _wait_until_ready(lab, show, pinger, timeout)
-    pinger.pause(_SETTLE_SECONDS)  # a node that has just started learns whose the addresses are
+    pinger.pause(_SETTLE_SECONDS)  # a restarted node needs time to learn the holders
     doubles = pinger.doubles
     return Move(
         fault=fault,
@@ -185,13 +192,13 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
 
 
 def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
-    """Kill all processes, and cut the link once they are gone: a kernel that lives on would answer for the addresses.
+    """Kill all processes, then cut the link, because the kernel would otherwise keep answering for the addresses.
 
-    Unlike a loss of power this lets their connections end, as a crash of the program does.
+    Unlike a power failure, this lets the kernel close the processes' connections, as after a real crash.
     """
     ends = [open_pidfd(pid) for pid in tree]
     try:
-        send(tree, signal.SIGSTOP)  # else one that outlives another by a moment might act on its death
+        send(tree, signal.SIGSTOP)  # so that no process can react to the death of another
         send(tree, signal.SIGKILL)
         pinger.pump(_EXIT_SECONDS, lambda: len(select.select(ends, (), (), 0)[0]) == len(ends))
         lab.network.cut(node)
@@ -200,7 +207,7 @@ def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
             os.close(end)
 
 
-def _sentence(move: Move) -> str:
+def _describe_move(move: Move) -> str:
     left = f", {move.missing} did not" if move.missing else ""
     return (
         f"{DONE[move.fault]}: {move.moved} addresses moved{left}; silent for {move.median_ms:.0f} ms"
@@ -210,16 +217,18 @@ def _sentence(move: Move) -> str:
 
 
 def _wait_until_ready(lab: Lab, show: Show, pinger: Pinger, seconds: float) -> None:
-    """Return when every address answers and every node takes part; report the obstacle now and then.
+    """Wait until every address answers and every node is ready. Regularly report what is still missing.
 
-    :raises KubevipError: not so within `seconds`.
+    :raises KubevipError: that takes longer than `seconds`.
     """
-    start, trouble, said = monotonic(), "?", 0
+    start = monotonic()
+    trouble = "?"
+    said = 0
     while trouble and monotonic() < start + seconds:
         pinger.pump(_PAUSE_SECONDS)
         silent = pinger.unanswered()
         trouble = f"{silent} addresses do not answer" if silent else lab.subject.trouble()
-        if trouble and (periods := int((monotonic() - start) / _SAY_SECONDS)) > said:
+        if trouble and (periods := int((monotonic() - start) / _REPORT_SECONDS)) > said:
             show.report_progress(f"{lab.subject.name}: still waiting: {trouble}")
             said = periods
     if trouble:
@@ -227,10 +236,11 @@ def _wait_until_ready(lab: Lab, show: Show, pinger: Pinger, seconds: float) -> N
 
 
 def _at_rest(lab: Lab, pinger: Pinger, seconds: float) -> float:
-    """Return the part of a processor that all nodes use without any request, in per cent."""
+    """Return the idle CPU usage of all nodes together, in per cent of one CPU."""
     pinger.pause(_SETTLE_SECONDS)
     processes = [pid for daemon in lab.subject.daemons.values() for pid in daemon.tree()]
-    began, before = monotonic(), [usage(pid).cpu_seconds for pid in processes]
+    began = monotonic()
+    before = [usage(pid).cpu_seconds for pid in processes]
     pinger.pause(seconds)
     used = sum(usage(pid).cpu_seconds for pid in processes) - sum(before)
     return round(100 * used / (monotonic() - began), 2)

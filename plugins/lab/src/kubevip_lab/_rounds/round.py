@@ -1,4 +1,4 @@
-"""One fault from beginning to end: the holder is hit, another takes over, the damage is repaired, all is well again."""
+"""Runs one round: injects a fault into the holder, waits for the failover, repairs the fault and measures."""
 
 from __future__ import annotations
 
@@ -22,35 +22,39 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.watch import Watch
 
 HOLD_SECONDS = 0.5
-"""The default for the shortest time that a fault lasts after the address was taken over."""
+"""The default time between a failover and the repair of its fault."""
 
-#: A first start on a busy machine takes longer than any takeover: a Lease that was never there is waited for.
+#: The first start on a busy machine takes longer than any failover, because the nodes wait before they take a new
+#: Lease.
 START_SECONDS = 30.0
 
-_MOST_UNREAD = 1000  # a third of a second, at the shortest interval
+_MAX_UNREAD = 1000  # a third of a second, at the shortest interval
 _STEADY_SECONDS = 0.3
 _STEADIER_SECONDS = 5.0  # on a busy machine the probers themselves may be too slow for a while
 _BEFORE_SECONDS = 0.2
-_PAUSE_SECONDS = 0.05  # between two probes to the nodes how they are
-_SAY_SECONDS = 4.0
+_PAUSE_SECONDS = 0.05  # between two status requests
+_REPORT_SECONDS = 4.0
 _AFTER_SECONDS = 0.3
-_FLUSH_SECONDS = 0.1  # longer than a prober keeps records to itself
+_FLUSH_SECONDS = 0.1  # longer than a prober buffers its records
 _STAY_SECONDS = 3.0
 
 
 @frozen(kw_only=True)
 class Round:
-    """The effect of one fault, in milliseconds as the client saw it.
+    """The effect of one fault as the client saw it. Durations are in milliseconds.
 
-    `outage_ms` is the longest time without an answer to ICMP between the fault and its repair, `tcp_outage_ms` the
-    same for HTTP requests on new connections, `follower_outage_ms` for ICMP from the nodes that were not hit, the
-    worst of them; `repair_outage_ms` is the client's longest time without an answer, to either, from the repair on.
-    `two_holders_ms`: for how long two hosts answered ARP for the address, repair included. `holder_after` is None when
-    no node took over in time, `unanswered` names the probers that got too few answers even seconds later. `refused`
-    counts new connections that were refused or reset. Of `kept_open` connections `ended` heard FIN or RST, the last of
-    them `ended_ms` after the fault. `at` is the fault's wall-clock time as in the nodes' logs, `outage_after_ms` and
-    `tcp_outage_after_ms` say how long after it each silence began. `prober_late_ms` says by how much a prober was
-    itself late at worst; nothing here is known more exactly.
+    - `at`: the wall-clock time of the fault, in the format of the nodes' logs.
+    - `holder_after`: the new holder, or None if no node took over in time.
+    - `outage_ms`: the longest time without an ICMP reply between the fault and its repair. It began `outage_after_ms`
+      after the fault.
+    - `tcp_outage_ms`, `tcp_outage_after_ms`: the same for HTTP requests on new connections.
+    - `follower_outage_ms`: the worst ICMP outage that the other nodes saw.
+    - `repair_outage_ms`: the client's longest ICMP or HTTP outage after the repair.
+    - `two_holders_ms`: for how long two hosts answered ARP for the address (split brain), including the repair.
+    - `unanswered`: the probers that still got too few replies seconds after the failover.
+    - `refused`: the number of new connections that were refused or reset.
+    - `ended`: how many of the `kept_open` connections received FIN or RST, the last one `ended_ms` after the fault.
+    - `prober_late_ms`: the longest delay of a prober itself, which limits the accuracy of all other values.
     """
 
     fault: str
@@ -86,44 +90,47 @@ class Round:
         return f"too few answers to {' and '.join(self.unanswered)}" if self.unanswered else ""
 
 
-def wait_until_ready(lab: Lab, watch: Watch, seconds: float, say: Callable[[str], None] = lambda text: None) -> str:
-    """Wait until one node holds the address, clients are answered and all nodes take part; return who holds it.
+def wait_until_ready(
+    lab: Lab, watch: Watch, seconds: float, report_line: Callable[[str], None] = lambda text: None
+) -> str:
+    """Wait until one node holds the address, clients get replies and all nodes are ready. Return the holder.
 
-    `say` gets the current obstacle every few seconds.
+    `report_line` is called every few seconds with the reason for waiting.
 
-    :raises KubevipError: when it is not so within `seconds`, with what is missing; at once when a daemon has ended.
+    :raises KubevipError: the nodes are not ready within `seconds`, or a daemon has exited.
     """
-    end, said = monotonic() + seconds, ""
+    end = monotonic() + seconds
+    said = ""
 
-    def is_worth_a_look() -> bool:
+    def is_worth_checking() -> bool:
         return any(daemon.pid is None for daemon in lab.subject.daemons.values()) or (
             len(watch.macs(_STEADY_SECONDS)) == 1 and not watch.unanswered(_STEADY_SECONDS, lab.nodes)
         )
 
     while True:
-        is_steady = watch.pump(min(max(end - monotonic(), 0.0), _SAY_SECONDS), is_worth_a_look)
+        is_steady = watch.pump(min(max(end - monotonic(), 0.0), _REPORT_SECONDS), is_worth_checking)
         lab.subject.revive()
         for node, daemon in lab.subject.daemons.items():
             if daemon.pid is None:
                 raise KubevipError(f"{lab.subject.name} on {node} has ended with status {daemon.exit_status}")
         # No holder is found when this process is so late that the newest answers are old.
         holder = next((lab.node_of(mac) for mac in watch.macs(_STEADY_SECONDS)), "")
-        trouble = lab.subject.trouble() if is_steady else what_is_missing(lab, watch)
+        trouble = lab.subject.trouble() if is_steady else describe_unreadiness(lab, watch)
         if not trouble and holder in lab.nodes:
             return str(holder)
         if monotonic() >= end:
             trouble = trouble or f"{holder or 'an unknown host'} answers for the address, and is not a node"
             raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")
         if trouble and trouble != said:
-            say(f"still waiting: {trouble}")
+            report_line(f"still waiting: {trouble}")
             said = trouble
         watch.pump(_PAUSE_SECONDS)
 
 
-def what_is_missing(lab: Lab, watch: Watch) -> str:
+def describe_unreadiness(lab: Lab, watch: Watch) -> str:
     """Return why the nodes are not ready, as far as can be seen from outside."""
     unread = watch.unread
-    if unread > _MOST_UNREAD:  # the answers read so far are out of date
+    if unread > _MAX_UNREAD:  # the answers read so far are out of date
         return f"this machine is too busy: the lab has not yet read {unread} answers"
     macs = watch.macs(_STEADY_SECONDS)
     if len(macs) != 1:
@@ -141,12 +148,12 @@ def run_round(
     *,
     keep_open: int = 0,
     hold: float = HOLD_SECONDS,
-    say: Callable[[str], None] = lambda text: None,
+    report_line: Callable[[str], None] = lambda text: None,
 ) -> Round:
-    """Let `fault` happen to the holder, wait for a successor, repair the damage, wait until all nodes are ready.
+    """Inject `fault` into the holder, wait for the failover, repair the fault, and wait until all nodes are ready.
 
-    The nodes must be ready. The fault lasts until 0.3 s and `hold` seconds after a takeover. `say` gets the
-    progress.
+    The nodes must be ready at the start. The repair comes 0.3 s plus `hold` seconds after the failover. `report_line`
+    receives the progress messages.
 
     :raises KubevipError: when the nodes are not ready within `timeout` seconds after the repair.
     """
@@ -154,9 +161,10 @@ def run_round(
     others = [node for node in lab.nodes if node != holder]
     with ExitStack() as stack:
         held = stack.enter_context(watch.held(keep_open)) if keep_open else None
-        started, at = monotonic(), datetime.now(UTC)
+        started = monotonic()
+        at = datetime.now(UTC)
         watch.forget(started - _BEFORE_SECONDS)
-        say(f"{holder} {fault.done}")
+        report_line(f"{holder} {fault.done}")
         fault.inject(lab, holder)
 
         def successor() -> str | None:
@@ -166,13 +174,13 @@ def run_round(
 
         is_taken = watch.pump(timeout, lambda: successor() is not None and not watch.unanswered(_STEADY_SECONDS))
         after = successor() if is_taken else None
-        say(f"{after} answers now" if after else f"no node took over from {holder} within {timeout:.0f} s")
+        report_line(f"{after} answers now" if after else f"no node took over from {holder} within {timeout:.0f} s")
         watch.pump(hold)
         watch.pump(_STEADIER_SECONDS, lambda: not is_taken or not watch.unanswered(_STEADY_SECONDS, others))
         ended = [each.received for each in held.since(started, CLOSED)] if held else []
     unanswered = watch.unanswered(_STEADY_SECONDS, others)
     repaired = monotonic()
-    say(f"{holder} {fault.undone}; waiting until all nodes are ready")
+    report_line(f"{holder} {fault.undone}; waiting until all nodes are ready")
     fault.repair(lab, holder)
     wait_until_ready(lab, watch, timeout)
     watch.pump(_AFTER_SECONDS)
@@ -182,7 +190,8 @@ def run_round(
     def silence(name: str, start: float, end: float) -> Silence:
         return longest_silence(probers[name].since(0), start, end)
 
-    outage, tcp_outage = silence("icmp", started, repaired), silence("http", started, repaired)
+    outage = silence("icmp", started, repaired)
+    tcp_outage = silence("http", started, repaired)
     followers = [silence(f"icmp {node}", started, repaired).seconds for node in others]
     late = [each.received - each.sent for prober in probers.values() for each in prober.since(started, LATE)]
     return Round(

@@ -77,7 +77,8 @@ class Live(Show):
         from rich.table import Table
         from rich.text import Text
 
-        self._group, self._text = Group, Text
+        self._group = Group
+        self._text = Text
         self._table = Table(*_HEADINGS)
         self._live = RichLive(auto_refresh=False)
         self._start = monotonic()
@@ -101,7 +102,7 @@ class Live(Show):
 
 @contextmanager
 def open_show(is_quiet: bool, is_table: bool = True) -> Generator[Show]:
-    """Choose: nothing when `is_quiet`, a live table when there is one and standard output a terminal, else lines."""
+    """Yield the output: none if `is_quiet`, a live table if `is_table` and stdout is a terminal, else plain lines."""
     if is_quiet:
         yield Show()
     elif is_table and sys.stdout.isatty():

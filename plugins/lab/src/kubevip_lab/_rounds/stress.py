@@ -1,4 +1,4 @@
-"""`kubevip lab many --stress`: files change, the status is read and all processors are busy. No address should move."""
+"""`kubevip lab many --stress`: checks that no address moves during edits, status requests and full CPU load."""
 
 from __future__ import annotations
 
@@ -21,22 +21,23 @@ if TYPE_CHECKING:
     from kubevip_lab._subjects.kubevip import Kubevip
     from kubevip_lab._watch.pinger import Pinger
 
-CHANGE_SECONDS, STATUS_SECONDS = 15.0, 2.0
+CHANGE_SECONDS = 15.0
+STATUS_SECONDS = 2.0
 """The intervals between changes of all nodes' files, and between calls of `status --json`."""
 
-_SAY_SECONDS = 60.0
+_REPORT_SECONDS = 60.0
 _ANSWER_SECONDS = 30.0
-_SPARE = f"- {{name: spare, address: {VIP - 1}, interface: {DEVICE}, group: {group_name(0)}}}\n"
+_EXTRA_ADDRESS = f"- {{name: spare, address: {VIP - 1}, interface: {DEVICE}, group: {group_name(0)}}}\n"
 
 
 @frozen(kw_only=True)
 class Stress:
     """The outcome of `seconds` of stress.
 
-    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the probes
-    without one. `terms` counts elections, `lapses` the ended tenures and late renewals, `moved` the
-    addresses that have another holder at the end, and `doubles` the probes that two nodes answered.
-    `lost_pings` are of about a thousand a second.
+    `changes` counts the configuration changes that the nodes applied. `statuses` and `failed_statuses` count the status
+    requests that succeeded and failed. `terms` counts elections, and `lapses` counts lost tenures and late fence
+    renewals. `moved` counts the addresses that have another holder at the end, and `doubles` the probes that two nodes
+    answered. `lost_pings` counts unanswered pings; about a thousand are sent each second.
     """
 
     seconds: float
@@ -68,22 +69,26 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds
     :raises KubevipError: a daemon does not answer when the lab reads its counts.
     """
     first = newest = nodes.counters()
-    holders, changes, lapses = list(pinger.holders), 0, 0
-    asked, answers = cycle(nodes.state.values()), list[bool]()
-    said_at = began = monotonic()
+    holders = list(pinger.holders)
+    changes = 0
+    lapses = 0
+    asked = cycle(nodes.state.values())
+    answers = list[bool]()
+    reported_at = began = monotonic()
     pinger.begin(began)
     with client.spinning():
         while (changed_at := monotonic()) < began + seconds:
             for file in nodes.files:
-                _toggle_spare_address(file)
+                _toggle_extra_address(file)
             while (now := monotonic()) < min(changed_at + CHANGE_SECONDS, began + seconds):
                 answers.append(_read_status(client, pinger, next(asked)))
                 pinger.pump(now + STATUS_SECONDS - monotonic())
-            before, newest = newest, nodes.counters()
+            before = newest
+            newest = nodes.counters()
             changes += sum(before.configured_at[node] != at for node, at in newest.configured_at.items())
             lapses += len(newest.lapses_since(before))
-            if now >= said_at + _SAY_SECONDS:
-                said_at = now
+            if now >= reported_at + _REPORT_SECONDS:
+                reported_at = now
                 show.report_progress(f"{nodes.name}: {now - began:.0f} s, {lapses} lapsed leases")
     return Stress(
         seconds=round(monotonic() - began, 1),
@@ -98,15 +103,16 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds
     )
 
 
-def _toggle_spare_address(file: Path) -> None:
+def _toggle_extra_address(file: Path) -> None:
     """Add an address to a file that ends with its virtual IPs, or take it out again."""
-    text, new = file.read_text(), file.with_suffix(".new")
-    new.write_text(text.removesuffix(_SPARE) if text.endswith(_SPARE) else text + _SPARE)
+    text = file.read_text()
+    new = file.with_suffix(".new")
+    new.write_text(text.removesuffix(_EXTRA_ADDRESS) if text.endswith(_EXTRA_ADDRESS) else text + _EXTRA_ADDRESS)
     new.replace(file)
 
 
 def _read_status(client: Host, pinger: Pinger, state: Path) -> bool:
-    """Run `kubevip status --json` while the client goes on asking; return whether it succeeded."""
+    """Run `kubevip status --json` while the pinger continues. Return whether the command succeeded."""
     with client.start([sys.executable, "-P", "-m", "kubevip", "status", "--json", "--state-dir", str(state)]) as reader:
         pinger.pump(_ANSWER_SECONDS, lambda: reader.poll() is not None)
         reader.kill()

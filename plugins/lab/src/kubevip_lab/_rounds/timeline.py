@@ -1,4 +1,4 @@
-"""Lists the frames on the wire beside the nodes' logs, to show where the time of a takeover went."""
+"""Merges captured frames with the nodes' logs, to show where the time of a failover went."""
 
 from __future__ import annotations
 
@@ -17,19 +17,21 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-_ETH_P_ALL, _ETH_P_IP, _ETH_P_ARP = 0x0003, 0x0800, 0x0806
+_ETH_P_ALL = 0x0003
+_ETH_P_IP = 0x0800
+_ETH_P_ARP = 0x0806
 _SO_RCVBUFFORCE = 33
 _BUFFER_BYTES = 64 << 20
-_OUTGOING = 4  # PACKET_OUTGOING: a frame that the switch sends; each was incoming somewhere before
+_OUTGOING = 4  # PACKET_OUTGOING: the switch forwards a frame that was already captured on arrival
 _FLAGS = "FSRPAU"
 _FIN_SYN_RST = 0b111
 
 
 @define
 class Wire:
-    """The frames that came in on any port of the switch, with the kernel's wall-clock time of each.
+    """Captures the frames that arrive on any port of the switch, with the kernel's wall-clock timestamps.
 
-    Made inside the switch's namespace. Probers' HTTP connections and ARP probes are left out: they drown the rest.
+    Create it in the switch's namespace. It omits the probers' HTTP and ARP traffic, which would hide everything else.
     """
 
     vip: IPv4Address
@@ -70,14 +72,16 @@ def describe(frame: bytes, vip: IPv4Address) -> str:
     (kind,) = struct.unpack_from("!H", frame, 12)
     if kind == _ETH_P_ARP and len(frame) >= 42:
         (operation,) = struct.unpack_from("!H", frame, 20)
-        sender, target = IPv4Address(frame[28:32]), IPv4Address(frame[38:42])
+        sender = IPv4Address(frame[28:32])
+        target = IPv4Address(frame[38:42])
         if sender == target == vip:
             return f"arp announcement of {vip}, {'request' if operation == 1 else 'reply'} form"
         return f"arp probe for {vip}" if (operation, sender, target) == (1, IPv4Address(0), vip) else ""
     if kind != _ETH_P_IP or len(frame) < 34:
         return ""
     start = 14 + (frame[14] & 0x0F) * 4
-    source, target = IPv4Address(frame[26:30]), IPv4Address(frame[30:34])
+    source = IPv4Address(frame[26:30])
+    target = IPv4Address(frame[30:34])
     if frame[23] == socket.IPPROTO_ICMP:
         return f"icmp type {frame[start]} {source} > {target}"
     if frame[23] != socket.IPPROTO_TCP or vip in (source, target) or len(frame) < start + 20:

@@ -1,1 +1,1 @@
-"""The subjects of tests: kubevip and other products, with the servers that they need."""
+"""The programs under test (kubevip and other products), and the servers that they need."""

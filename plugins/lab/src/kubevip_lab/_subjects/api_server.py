@@ -1,6 +1,6 @@
-"""The Kubernetes API server of a lab whose nodes elect by a Lease: a process on a host of its own.
+"""Runs the Kubernetes API server for a lab whose nodes elect by a Lease.
 
-That host is on the lab's switch, so a node whose link is cut does not reach it.
+The server has its own host on the lab's switch, so a node whose link is cut cannot reach it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from kubevip_lab._network.network import Network
 
 HOST = "api"
-ADDRESS, PORT = SUBNET[5], 6443
+ADDRESS = SUBNET[5]
+PORT = 6443
 #: The server gives its Services this address and the following ones.
 FIRST_SERVICE = IPv4Address("10.78.0.1")
 
@@ -46,10 +47,10 @@ class ApiServer:
 def open_api_server(
     network: Network, directory: Path, *, services: int = 0, is_fake: bool = False
 ) -> Generator[ApiServer]:
-    """Run an API server on a new host of the network until left. Its files and its log are below `directory`.
+    """Run an API server on a new host during the block. Its files and its log are below `directory`.
 
-    The server begins with so many `services` of type LoadBalancer. It is kube-apiserver with etcd if
-    `kubevip_k8s.testing` finds them; otherwise, or with `is_fake`, it is the fake one, which starts at once.
+    The server starts with `services` Services of type LoadBalancer. It is kube-apiserver with etcd if
+    `kubevip_k8s.testing` finds them. Otherwise, or with `is_fake`, it is the fake server, which starts at once.
 
     :raises KubevipError: the server does not start.
     """
@@ -60,7 +61,7 @@ def open_api_server(
     with log.open("ab") as errors:
         process = host.start(arguments, output=subprocess.PIPE, errors=errors)
     try:
-        kubeconfig, version = _place_of(process, log)
+        kubeconfig, version = _read_kubeconfig_and_version(process, log)
         what = "the fake Kubernetes API server" if version == "fake" else f"kube-apiserver {version}"
         yield ApiServer(kubeconfig=kubeconfig, description=f"{what} runs on {HOST} {ADDRESS}:{PORT}")
     finally:
@@ -74,7 +75,7 @@ def open_api_server(
             process.stdout.close()
 
 
-def _place_of(process: subprocess.Popen[bytes], log: Path) -> tuple[Path, str]:
+def _read_kubeconfig_and_version(process: subprocess.Popen[bytes], log: Path) -> tuple[Path, str]:
     """Wait for the line in which the server says where its kubeconfig is, and its version."""
     assert process.stdout is not None
     ready, _, _ = select.select([process.stdout], [], [], _START_SECONDS)

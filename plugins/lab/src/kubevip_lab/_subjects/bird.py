@@ -1,4 +1,4 @@
-"""A real router, BIRD, between the client and the nodes: it knows the virtual IPs only by BGP."""
+"""Runs BIRD as a real router between the client and the nodes. It learns the virtual IPs only by BGP."""
 
 from __future__ import annotations
 
@@ -18,9 +18,12 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Plan
     from kubevip_lab._network.network import Network
 
-ROUTER, ROUTER_ADDRESS = "router", SUBNET[1]
-ROUTER_AS, NODE_AS = 65000, 65001
-CLIENT_SUBNET, CLIENT_DEVICE = IPv4Network("10.78.0.0/24"), "e1"
+ROUTER = "router"
+ROUTER_ADDRESS = SUBNET[1]
+ROUTER_AS = 65000
+NODE_AS = 65001
+CLIENT_SUBNET = IPv4Network("10.78.0.0/24")
+CLIENT_DEVICE = "e1"
 
 _BLACKHOLE_METRIC = 1000  # higher than that of BIRD's routes
 
@@ -46,12 +49,13 @@ def open_router(
     network: Network, plan: Plan, directory: Path, routed: Iterable[IPv4Network], *, has_bfd: bool = False
 ) -> Generator[Daemon]:
     """Run the router while the body runs. The client and the nodes reach the networks `routed` through it alone."""
-    router, client = network.add_host(ROUTER, ROUTER_ADDRESS), network.hosts[CLIENT]
+    router = network.add_host(ROUTER, ROUTER_ADDRESS)
+    client = network.hosts[CLIENT]
     with router.netlink() as route:
         route.link(
             "add", ifname=CLIENT_DEVICE, kind="veth", peer={"ifname": CLIENT_DEVICE, "net_ns_fd": client.namespace}
         )
-        for name in ("ip_forward", "fib_multipath_hash_policy"):  # the second: by ports, too
+        for name in ("ip_forward", "fib_multipath_hash_policy"):  # include ports in the ECMP hash
             Path("/proc/sys/net/ipv4", name).write_text("1")
     for host, address in ((router, CLIENT_SUBNET[1]), (client, CLIENT_SUBNET[2])):
         with host.netlink() as route:

@@ -1,6 +1,6 @@
-"""The etcd of a lab whose nodes elect by one: a process on a host of its own.
+"""Runs the etcd server for a lab whose nodes elect through etcd.
 
-That host is on the lab's switch, so a node whose link is cut does not reach it.
+The server has its own host on the lab's switch, so a node whose link is cut cannot reach it.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ if TYPE_CHECKING:
     from kubevip_lab._network.network import Network
 
 HOST = "etcd"
-ADDRESS, PORT = SUBNET[6], 2379
+ADDRESS = SUBNET[6]
+PORT = 2379
 
-_START_SECONDS, _POLL_SECONDS = 30.0, 0.05
+_START_SECONDS = 30.0
+_POLL_SECONDS = 0.05
 
 
 @contextmanager

@@ -1,6 +1,6 @@
-"""keepalived as the subject: one VRRP instance a node, tuned to be as quick as it can be, for comparison.
+"""Runs keepalived as the subject, for comparison: one VRRP instance on each node, tuned for fast failover.
 
-It balances nothing here; a small web server on every node (`Plan.serves_on_nodes`) answers at the address's port.
+keepalived does no load balancing here. A small web server on every node (`Plan.serves_on_nodes`) serves the port.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from kubevip_lab._network.network import Network
 
 ADVERT_SECONDS = 0.01
-"""The least that VRRP version 3 can say (RFC 9568: centiseconds)."""
+"""The shortest advertisement interval of VRRP version 3, which counts in centiseconds (RFC 9568)."""
 USUAL_SECONDS = 0.1
-"""The quick setting that people use, and the default of kubevip's election vrrp."""
+"""The common fast setting, which is also the default of kubevip's VRRP election."""
 
-_FIRST_PRIORITY = 254  # the higher, the less a backup waits beyond three adverts (RFC 9568 6.1, Skew_Time)
+_FIRST_PRIORITY = 254  # a high priority shortens a backup's extra wait (RFC 9568 6.1, Skew_Time)
 
 
 @define
@@ -50,7 +50,8 @@ def prepare_keepalived(
 
     :raises NotPermittedError: it is not installed.
     """
-    program, subject = find_keepalived(), Keepalived()
+    program = find_keepalived()
+    subject = Keepalived()
     for index, node in enumerate(plan.nodes):
         stem = directory / f"keepalived-{node}"
         file = stem.with_suffix(".conf")
@@ -63,9 +64,9 @@ def prepare_keepalived(
 
 
 def keepalived_file(plan: Plan, node: str, priority: int, advert_seconds: float = ADVERT_SECONDS) -> str:
-    """Return a node's file: a node keeps the address that it holds (`nopreempt`), as with kubevip.
+    """Return a node's keepalived.conf. As with kubevip, a holder keeps its address (`nopreempt`).
 
-    More addresses belong to the same instance, and are not named in its adverts, which have room for some.
+    Further addresses belong to the same instance. They are excluded from its advertisements, which have limited room.
     """
     more = [f"        {vip}/32 dev {DEVICE}" for vip in plan.more_vips]
     return "\n".join(

@@ -1,6 +1,6 @@
-"""kube-vip as the subject: its control-plane mode with ARP, elected by a Lease, with the timings it comes with.
+"""Runs kube-vip as the subject: control-plane mode with ARP, a Lease election and its default timing.
 
-It balances nothing here; a small web server on every node (`Plan.serves_on_nodes`) answers at the address's port.
+kube-vip does no load balancing here. A small web server on every node (`Plan.serves_on_nodes`) serves the port.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class KubeVip(Subject):
     name: str = "kube-vip"
 
     def revive(self) -> None:
-        """Restart the daemons that ended, as the kubelet does: kube-vip ends when it finds that it leads no more."""
+        """Restart the daemons that exited, as the kubelet does. kube-vip exits when it loses the leadership."""
         for daemon in self.daemons.values():
             daemon.start()
 
@@ -43,7 +43,8 @@ def prepare_kube_vip(network: Network, plan: Plan, directory: Path, kubeconfig: 
 
     :raises NotPermittedError: it is not installed.
     """
-    program, subject = find_kube_vip(), KubeVip()
+    program = find_kube_vip()
+    subject = KubeVip()
     for node in plan.nodes:
         environment = {**os.environ, **kube_vip_environment(plan, node), "k8s_config_file": str(kubeconfig)}
         subject.daemons[node] = Daemon(

@@ -39,10 +39,10 @@ _STATUS_SECONDS = 2.0
 
 @frozen(kw_only=True)
 class Counters:
-    """The nodes' counts at one moment, from their status.
+    """The nodes' counters at one moment, read from their status.
 
-    `term` is the newest term of an election. `tenures` has the term of each held group, by holder and group.
-    `late_renewals` of the fence, and `configured_at`, since when the configuration is in force, are by node.
+    `term` is the highest election term. `tenures` maps each (holder, group) to its term. For each node, `late_renewals`
+    counts the late renewals of the fence, and `configured_at` is when it applied its configuration.
     """
 
     term: int
@@ -66,7 +66,7 @@ class Counters:
 
 @frozen(kw_only=True)
 class Setup:
-    """How the nodes are installed; `prepare_kubevip` explains the fields. `keys` has a directory for each node."""
+    """How the nodes are installed; see `prepare_kubevip`. `keys` has a certificate directory for each node."""
 
     directory: Path
     program: tuple[str, ...]
@@ -83,7 +83,8 @@ class Setup:
         pki = None if self.keys is None else self.keys / node
         nginx = pid_file(self.directory, node) if plan.follows_nginx else None
         draft = self.directory / f"{node}.new"
-        if self.form == "original" and self.election == "raft" and nginx is None:  # it has no word for either
+        # The original format supports neither other elections nor health checks.
+        if self.form == "original" and self.election == "raft" and nginx is None:
             draft.write_text(original_file(plan, node, pki))
         else:
             draft.write_text(native_file(plan, self.timing, pki, self.kubeconfig, self.etcd, nginx))
@@ -134,7 +135,7 @@ class Kubevip(Subject):
         return read_status(Client(self.state[node], timeout_seconds=_STATUS_SECONDS).request("status"))
 
     def control_process(self, node: str) -> int | None:
-        """Return the keeper's child that runs kubevip; others are orphans that it adopted."""
+        """Return the keeper's child that runs kubevip. Its other children are adopted orphans."""
         return next((pid for pid in self.daemons[node].children() if b"kubevip\0run\0" in command_line(pid)), None)
 
     def move(self, node: str, to: str) -> None:
@@ -189,7 +190,7 @@ class Kubevip(Subject):
         )
 
     def trouble(self) -> str:
-        """Return which node does not follow or lead, or "" when all do and agree on who holds each group."""
+        """Return why a node is not ready, or "" if all nodes are ready and agree on the holder of each group."""
         leaders: dict[str, set[str]] = {}
         for node in self.state:
             try:
@@ -234,16 +235,16 @@ def prepare_kubevip(
     etcd: str | None = None,
     program: tuple[str, ...] = THIS_INSTALLATION,
 ) -> Kubevip:
-    """Write the nodes' files below `directory` and return the subject, not started.
+    """Write the nodes' configuration below `directory`, and return the subject without starting it.
 
-    With a `kubeconfig` the nodes elect by a Lease of the Kubernetes API to which it leads, with the URL of an `etcd` by
-    that, else by raft or, as the plan says, by VRRP.
+    The nodes elect by a Lease if `kubeconfig` is given, and through etcd if the URL `etcd` is given. Otherwise they use
+    raft, or VRRP if the plan says so.
 
-    `timing` is raft's, for the native format: the original one has no word for it. `config` is a file to be used by
-    all nodes instead of generated ones; it says itself where its keys are. The generated ones use keys that are made
-    for this run, unless `is_insecure`. `program` is the command `kubevip` that the nodes run.
-
-    :raises KubevipError: when no keys can be made.
+    :param config: a configuration for all nodes instead of the generated ones. It must name its own certificates.
+    :param timing: raft's timing profile. Only the native format supports it.
+    :param is_insecure: run raft without TLS. By default, certificates are created for this run.
+    :param program: the `kubevip` command that the nodes run.
+    :raises KubevipError: the certificates cannot be created.
     """
     election = _choose_election(plan, kubeconfig, etcd)
     speaks_raft = config is None and election == "raft" and len(plan.nodes) > 1
@@ -269,27 +270,31 @@ def prepare_kubevip(
 
 
 def _choose_election(plan: Plan, kubeconfig: Path | None, etcd: str | None) -> str:
-    return "k8s" if kubeconfig is not None else "etcd" if etcd is not None else "vrrp" if plan.uses_vrrp else "raft"
+    if kubeconfig is not None:
+        return "k8s"
+    if etcd is not None:
+        return "etcd"
+    return "vrrp" if plan.uses_vrrp else "raft"
 
 
-def make_keys(plan: Plan, folder: Path) -> Path:
-    """Make the nodes' keys as a user does, unless they are there; return `folder`, with one folder a node.
+def make_keys(plan: Plan, directory: Path) -> Path:
+    """Create the nodes' certificates as a user would, unless `directory` exists. Return `directory`.
 
     :raises KubevipError: when that fails.
     """
-    if not folder.exists():
-        _run_keys_command("init", "--members", ",".join(plan.nodes), "--out", str(folder))
-    return folder
+    if not directory.exists():
+        _run_keys_command("init", "--members", ",".join(plan.nodes), "--out", str(directory))
+    return directory
 
 
 def _run_keys_command(*words: str) -> None:
     made = subprocess.run([*THIS_INSTALLATION, "raft", "keys", *words], capture_output=True, text=True, check=False)
     if made.returncode:
-        raise KubevipError(f"cannot make keys for the nodes: {made.stderr.strip()}; --insecure runs without keys")
+        raise KubevipError(f"cannot create the nodes' certificates: {made.stderr.strip()}; or try --insecure")
 
 
 def original_file(plan: Plan, node: str, pki: Path | None = None) -> str:
-    """Return a node's file in the original format; one node alone is a `singleNode`. `pki`: where its keys are."""
+    """Return a node's configuration in the original format. `pki` is the directory of its certificates."""
     others = [name for name in plan.nodes if name != node]
     lines = [
         "localPeer:",
@@ -333,10 +338,10 @@ def native_file(
     etcd: str | None = None,
     nginx: Path | None = None,
 ) -> str:
-    """Return a node's file in the native format; all nodes' are the same but for `pki`, where their keys are.
+    """Return a node's configuration in the native format. Only `pki`, the certificate directory, differs by node.
 
-    With a `kubeconfig` they elect by a Lease, with the URL of an `etcd` by that. `nginx` is the pid file of the
-    process that the addresses follow.
+    The nodes elect by a Lease if `kubeconfig` is given, and through etcd if the URL `etcd` is given. `nginx` is the pid
+    file of a process that must run on the holder.
     """
     check = "" if nginx is None else f", healthCheck: {{type: process, pidFile: {nginx}}}"
     election = _choose_election(plan, kubeconfig, etcd)

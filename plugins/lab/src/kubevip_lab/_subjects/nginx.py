@@ -1,4 +1,4 @@
-"""A real nginx on every node: the user's own service, which the address has to follow."""
+"""Runs a real nginx on every node. It plays a user's own service, which the virtual IP must follow."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def find_nginx() -> str:
 
 
 def pid_file(directory: Path, node: str) -> Path:
-    """Return the pid file of a node's nginx. The nodes see each other's processes, so a name would not do."""
+    """Return the pid file of a node's nginx. A process name is ambiguous, because all nodes share one PID namespace."""
     return directory / f"{node}-nginx.pid"
 
 

@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Peer:
-    """A product beside kubevip.
+    """Another product to compare kubevip with.
 
-    `find` returns its program, or raises `NotPermittedError`. `prepare` is given the network, its plan, a directory
-    and, when it `needs_api`, the kubeconfig of an API server that runs. `cannot` names the faults that mean nothing to
-    it. `least_timeout_seconds`: it may take so long to take over.
+    `find` returns the path of its program, or raises `NotPermittedError`. `prepare` receives the network, the plan, a
+    directory and, if `needs_api`, the kubeconfig of a running API server. `cannot` lists the faults that do not apply
+    to the product. `min_timeout_seconds` is how long its failover may take.
     """
 
     find: Callable[[], str]
     prepare: Callable[[Network, Plan, Path, Path | None], Subject]
     needs_api: bool = False
     cannot: frozenset[str] = frozenset({"move", "nginx"})
-    least_timeout_seconds: float = 0.0
+    min_timeout_seconds: float = 0.0
 
 
 PEERS: Mapping[str, Peer] = {
@@ -41,6 +41,6 @@ PEERS: Mapping[str, Peer] = {
             network, plan, directory, USUAL_SECONDS if plan.uses_vrrp else ADVERT_SECONDS
         ),
     ),
-    "kube-vip": Peer(find=find_kube_vip, prepare=prepare_kube_vip, needs_api=True, least_timeout_seconds=60.0),
+    "kube-vip": Peer(find=find_kube_vip, prepare=prepare_kube_vip, needs_api=True, min_timeout_seconds=60.0),
 }
 """By name, as in `plugin.PEER_NAMES`."""

@@ -1,1 +1,1 @@
-"""Observes from outside: the holder of an address, the length of an outage, the resources of a process."""
+"""Observes the nodes from outside: who holds an address, how long an outage lasts, and what a process costs."""

@@ -1,8 +1,8 @@
-"""Figures from answers: the holders of an address, the silences between them, and their overlaps. Pure.
+"""Computes holders, outages and split brain from the replies to probes. Does no I/O.
 
-Times are readings of one clock in seconds at which the kernel received an answer. A host holds from the first answer of
-an unbroken row of them to the last: every probe in between was answered. So a stretch is never longer than the host
-held, and two stretches of an address that overlap are two holders at one instant, without any allowance.
+All times are the kernel's receive timestamps, in seconds on one clock. A *stretch* is a period in which one host
+answered every probe for an address. It runs from the first reply to the last, so it is never longer than the time for
+which the host really held the address. Two overlapping stretches therefore prove a split brain, and need no tolerance.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 
-_AT_ONCE_SECONDS = 0.01  # two probes on one way within so much are lost, or not, together
+_AT_ONCE_SECONDS = 0.01  # two probes on one path within this time are lost together or not at all
 
 
 @frozen(kw_only=True)
-class Answer:
-    """One answered probe: its number, when it was asked, when the answer was here, and who answered."""
+class ProbeRecord:
+    """One answered probe: its number, when it was sent, when the reply arrived, and who replied."""
 
     number: int
     sent: float
@@ -63,15 +63,15 @@ class Overlap:
 
     @property
     def seconds(self) -> float:
-        """The overlap's length; 0.0 is an instant, and counts."""
+        """The length of the overlap. An overlap of 0.0 seconds is still a split brain."""
         return self.end - self.start
 
 
 @define
 class Tracker:
-    """Makes stretches of answers, which come in the order of their probes for each address and host.
+    """Merges replies into stretches. For each address and host, replies must be added in probe order.
 
-    A stretch goes on while the numbers of two answers differ by `widest_step` at most.
+    A stretch continues while the numbers of consecutive replies differ by at most `widest_step`.
     """
 
     widest_step: float = 1
@@ -80,14 +80,15 @@ class Tracker:
         factory=dict[tuple[str, str], tuple[int, float, float]]
     )
 
-    def add(self, address: str, host: str, answer: Answer) -> None:
+    def add(self, address: str, host: str, answer: ProbeRecord) -> None:
         """Record one answer of `host` about `address`."""
         before = self._open.get((address, host))
-        if before is not None and answer.number - before[0] <= self.widest_step:
-            self._open[address, host] = answer.number, before[1], answer.received
-            return
         if before is not None:
-            self._done.append(Stretch(address=address, host=host, start=before[1], end=before[2]))
+            last_number, start, end = before
+            if answer.number - last_number <= self.widest_step:
+                self._open[address, host] = answer.number, start, answer.received
+                return
+            self._done.append(Stretch(address=address, host=host, start=start, end=end))
         self._open[address, host] = answer.number, answer.received, answer.received
 
     def stretches(self) -> list[Stretch]:
@@ -100,7 +101,7 @@ class Tracker:
 
 
 def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overlap]:
-    """Return where two hosts held one address at once, for longer than `tolerance` seconds where that is above 0."""
+    """Return the periods in which two hosts held one address. A `tolerance` above 0 ignores shorter periods."""
     found: list[Overlap] = []
     going_on: dict[str, list[Stretch]] = {}
     for each in sorted(stretches, key=lambda stretch: stretch.start):
@@ -115,13 +116,15 @@ def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overl
 
 
 def without_blind_moments(stretches: Iterable[Stretch], references: Iterable[Stretch]) -> tuple[list[Stretch], int]:
-    """Join two stretches of a host if it did not answer for its own address in between, either.
+    """Join two stretches of a host if the host did not answer for its own address between them either.
 
-    Then the network or the asker lost the probes or the answers. Also returns the number of joins.
+    Such a gap means that the network or the prober lost packets, not that the host released the virtual IP. Return the
+    stretches and the number of joins.
 
     :param references: when each host answered for its own address.
     """
-    answered, found = sorted(references, key=lambda it: it.start), list(stretches)
+    answered = sorted(references, key=lambda it: it.start)
+    found = list(stretches)
     silences = [
         evolve(one, start=one.end, end=other.start)
         for host in {each.host for each in answered}
@@ -147,11 +150,11 @@ def without_blind_moments(stretches: Iterable[Stretch], references: Iterable[Str
 def longest_gap(stretches: Iterable[Stretch], address: str, start: float, end: float) -> tuple[float, float]:
     """Return for how long no host held `address` between two moments: the longest time, and the sum."""
     held = ((it.start, it.end) for it in stretches if it.address == address)
-    gaps = [silence.seconds for silence in _silences(held, start, end)]
+    gaps = [silence.seconds for silence in _find_silences(held, start, end)]
     return max(gaps), sum(gaps)
 
 
-def _silences(answered: Iterable[tuple[float, float]], start: float, end: float) -> Iterator[Silence]:
+def _find_silences(answered: Iterable[tuple[float, float]], start: float, end: float) -> Iterator[Silence]:
     """Yield the parts of `start`..`end` that no span of `answered` covers; the last part may be empty."""
     for first, last in sorted(answered):
         if start < min(first, end):
@@ -160,38 +163,36 @@ def _silences(answered: Iterable[tuple[float, float]], start: float, end: float)
     yield Silence(start=min(start, end), end=end)
 
 
-def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Silence:
-    """Return the longest time between two consecutive receipts that overlaps `start`..`end`.
+def longest_silence(answers: Iterable[ProbeRecord], start: float, end: float) -> Silence:
+    """Return the longest gap between two consecutive replies that overlaps `start`..`end`.
 
-    This is the silence as the asker saw it, with nothing subtracted: with probes every millisecond an undisturbed
-    run gives about a millisecond. So it is never less than the time in which no probe was answered, and longer
-    by one interval between probes at most. A silence that had begun before `start` counts from its
-    beginning. Without an answer before, it counts from `start`; without one after, to `end`: so ask only when the
-    answers of some time after `end` are in.
+    Nothing is subtracted: with a probe every millisecond, an undisturbed run gives about a millisecond. The result is
+    never shorter than the real outage, and at most one probe interval longer. A gap that began before `start` is
+    measured from its beginning. Without an earlier reply it is measured from `start`, and without a later reply up to
+    `end`. So call this only after some replies from after `end` have been collected.
     """
     receipts = [answer.received for answer in answers]
     first = max((at for at in receipts if at <= start), default=start)
     last = min((at for at in receipts if at > end), default=end)
-    return max(_silences(((at, at) for at in receipts), first, last), key=lambda silence: silence.seconds)
+    return max(_find_silences(((at, at) for at in receipts), first, last), key=lambda silence: silence.seconds)
 
 
-def two_holders_seconds(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> float:
-    """Return for how long two or more hosts answered for the address.
+def two_holders_seconds(answers: Iterable[ProbeRecord], interval: float, quiet: float = 0.1) -> float:
+    """Return for how long two or more hosts answered ARP for the address (split brain); 0.0 if never.
 
-    `answers` are answers to a broadcast "who has it", `by` the hardware address, `number` the probe's place in a
-    row of probes that are `interval` apart. A host is taken to hold the address from the first probe it
-    answered to the last one, unless it was silent for more than `quiet` between two of its answers: then it is taken
-    to have let go meanwhile. The result is `interval` times the number of probes during which two or more held:
-    so one probe that two answered counts, and so does B's answer between two answers of A; a hand-over, where all
-    of B's answers are to later probes than all of A's, does not. 0.0 means that nothing of the kind was seen.
+    In each answer, `by` is the hardware address and `number` is the index of the probe. Probes are `interval` seconds
+    apart. A host counts as a holder from the first probe that it answered to the last, except during a gap longer than
+    `quiet` seconds. The result is `interval` times the number of probes that had two or more holders. This includes a
+    probe that two hosts answered, and a reply from B between two replies from A. It excludes a clean failover, in which
+    B answers only later probes than A.
     """
-    by_probe = (Answer(number=it.number, sent=0.0, received=it.number, by=it.by) for it in answers)
+    by_probe = (ProbeRecord(number=it.number, sent=0.0, received=it.number, by=it.by) for it in answers)
     found = overlaps(stretches(by_probe, interval, quiet))
     return len({number for it in found for number in range(int(it.start), int(it.end) + 1)}) * interval
 
 
-def stretches(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> list[Stretch]:
-    """Return the stretches in which each host answered for one address; a silence of `quiet` seconds ends none."""
+def stretches(answers: Iterable[ProbeRecord], interval: float, quiet: float = 0.1) -> list[Stretch]:
+    """Return each host's stretches for one address. A gap of up to `quiet` seconds does not end a stretch."""
     tracker = Tracker(widest_step=quiet / interval)
     for answer in sorted(answers, key=lambda each: each.number):
         tracker.add("", answer.by, answer)

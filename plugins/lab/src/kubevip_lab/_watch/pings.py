@@ -1,4 +1,4 @@
-"""Frames with which a client without a kernel's neighbour table pings: probes, answers, announcements. Pure."""
+"""Builds and parses the Ethernet frames of the pinger, which bypasses the kernel's neighbour table. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,16 +10,24 @@ from attrs import frozen
 if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
-_ICMP, _ICMPV6 = 1, 58
+_ICMP = 1
+_ICMPV6 = 58
 _ARP = b"\x08\x06"
+_ETH_P_IP = 0x0800
+_ETH_P_ARP = 0x0806
+_ETH_P_IPV6 = 0x86DD
+_ICMP_ECHOREPLY = 0
+_ICMP_ECHO = 8
+_ICMP6_ECHO_REQUEST = 128
+_ICMP6_ECHO_REPLY = 129
+_ND_NEIGHBOR_ADVERT = 136
 
 
 @frozen
-class Heard:
+class ReceivedFrame:
     """A frame about `address` from the hardware address `holder`.
 
-    An announcement says that the address is there; else it is an answer, with the identifier and the number of the
-    probe.
+    It is either an announcement of the address, or an echo reply with the identifier and number of its probe.
     """
 
     address: bytes
@@ -30,7 +38,7 @@ class Heard:
 
 
 class Pings(Protocol):
-    """How one version of IP pings."""
+    """Builds and parses the frames of one IP version."""
 
     @property
     def kinds(self) -> tuple[int, ...]:
@@ -42,10 +50,10 @@ class Pings(Protocol):
         ...
 
     def probe(self, identifier: int, number: int, base: int) -> bytes:
-        """Return an echo request; `base` is the sum of the head's words that the checksum covers."""
+        """Return an echo request. `base` is the partial checksum that `head` returned."""
         ...
 
-    def read(self, frame: bytes) -> Heard | None:
+    def read(self, frame: bytes) -> ReceivedFrame | None:
         """Return the answer or announcement in a frame; None for other frames."""
         ...
 
@@ -53,7 +61,7 @@ class Pings(Protocol):
 class Ipv4Pings:
     """Echo requests of RFC 792, and ARP (RFC 826)."""
 
-    kinds = (0x0800, 0x0806)
+    kinds = (_ETH_P_IP, _ETH_P_ARP)
 
     def head(self, mac: bytes, source: bytes, target: bytes) -> tuple[bytes, int]:
         """As for `Pings`. The checksum of ICMP covers no address."""
@@ -62,21 +70,21 @@ class Ipv4Pings:
 
     def probe(self, identifier: int, number: int, base: int) -> bytes:
         """As for `Pings`."""
-        return _echo_request(8, identifier, number, base)
+        return _echo_request(_ICMP_ECHO, identifier, number, base)
 
-    def read(self, frame: bytes) -> Heard | None:
+    def read(self, frame: bytes) -> ReceivedFrame | None:
         """As for `Pings`. An ARP packet of any kind names its sender."""
         if frame[12:14] == _ARP:
-            return Heard(frame[28:32], frame[22:28], is_announcement=True)
-        if frame[23] != _ICMP or frame[34] != 0:
+            return ReceivedFrame(frame[28:32], frame[22:28], is_announcement=True)
+        if frame[23] != _ICMP or frame[34] != _ICMP_ECHOREPLY:
             return None
-        return Heard(frame[26:30], frame[6:12], False, *struct.unpack_from("!HH", frame, 38))
+        return ReceivedFrame(frame[26:30], frame[6:12], False, *struct.unpack_from("!HH", frame, 38))
 
 
 class Ipv6Pings:
     """Echo requests of RFC 4443, and neighbour advertisements (RFC 4861 4.4)."""
 
-    kinds = (0x86DD,)
+    kinds = (_ETH_P_IPV6,)
 
     def head(self, mac: bytes, source: bytes, target: bytes) -> tuple[bytes, int]:
         """As for `Pings`. The checksum covers addresses, length and kind (RFC 8200 8.1)."""
@@ -85,16 +93,18 @@ class Ipv6Pings:
 
     def probe(self, identifier: int, number: int, base: int) -> bytes:
         """As for `Pings`."""
-        return _echo_request(128, identifier, number, base)
+        return _echo_request(_ICMP6_ECHO_REQUEST, identifier, number, base)
 
-    def read(self, frame: bytes) -> Heard | None:
+    def read(self, frame: bytes) -> ReceivedFrame | None:
         """As for `Pings`."""
         if frame[20] != _ICMPV6:
             return None
-        if frame[54] == 136 and len(frame) >= 78:
-            return Heard(frame[62:78], frame[6:12], is_announcement=True)
+        if frame[54] == _ND_NEIGHBOR_ADVERT and len(frame) >= 78:
+            return ReceivedFrame(frame[62:78], frame[6:12], is_announcement=True)
         return (
-            Heard(frame[22:38], frame[6:12], False, *struct.unpack_from("!HH", frame, 58)) if frame[54] == 129 else None
+            ReceivedFrame(frame[22:38], frame[6:12], False, *struct.unpack_from("!HH", frame, 58))
+            if frame[54] == _ICMP6_ECHO_REPLY
+            else None
         )
 
 

@@ -1,7 +1,7 @@
-"""Open connections through the virtual IP, with both their ends in this process: which go on, end, or hang.
+"""Opens connections through the virtual IP, to see which of them survive, fail or hang after a fault.
 
-Of the connections a third are busy, a third idle, and on a third only the server sends. Each begins as a WebSocket
-does, so that a balancer of HTTP relays it, too.
+Both ends of each connection are in this process. A third of the connections are busy, a third are idle, and on a third
+only the server sends. Each starts with a WebSocket upgrade, so that an HTTP load balancer relays it too.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class End:
 
     socket: socket.socket
     way: str = ""
-    """Through what the client has connected; "" at a server."""
+    """The path that the client uses, such as "tcp" or "direct". Empty at the server's end."""
     kind: str = ""
     heard_at: float = 0.0
     ended_at: float = 0.0
@@ -77,12 +77,12 @@ class Talks:
         return self._add(End(client, way, kind))
 
     def ask(self) -> None:
-        """Let each client ask its server; it then `has_answered`, if the connection goes on."""
+        """Send a request on each client connection. `has_answered` becomes true if the connection still works."""
         for end in [it for it in self._ends.values() if it.way]:
             self._send(end, b"?")
 
     def tick(self) -> None:
-        """Let the ends that talk by themselves do so, if it is time."""
+        """Send the periodic traffic that is due."""
         now = monotonic()
         for kind, (is_client, seconds, data) in _TALKS.items():
             if now - self._ticked_at[kind] >= seconds:
@@ -131,7 +131,8 @@ class Talks:
             return
         now = monotonic()
         end.longest_silence = max(end.longest_silence, now - (end.heard_at or now))
-        end.heard_at, end.received_bytes = now, end.received_bytes + len(data)
+        end.heard_at = now
+        end.received_bytes = end.received_bytes + len(data)
         if end.way:
             end.has_answered |= b"?" in data
         elif end.kind:

@@ -1,4 +1,4 @@
-"""The resources that a process uses: processor time, memory, context switches, writes to a disk. From /proc."""
+"""Reads a process's resource usage from /proc: CPU time, memory, context switches and disk writes."""
 
 from __future__ import annotations
 

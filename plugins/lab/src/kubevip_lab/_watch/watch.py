@@ -19,7 +19,7 @@ from kubevip.errors import KubevipError
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import VIP, VIP_PORT
 from kubevip_lab._programs.record import ANSWERED, CLOSED, LATE, OPENED, RECORD, REFUSED
-from kubevip_lab._watch.measure import Answer
+from kubevip_lab._watch.measure import ProbeRecord
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Sequence
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 _PIPE_BYTES = 1 << 20  # some 20,000 records: a reader may be busy for seconds without making a prober wait
 _WAKE_SECONDS = 0.02
-_DELIVERY_SECONDS = 0.05  # a prober keeps records for 20 ms, this process may have to wait for a processor
+_DELIVERY_SECONDS = 0.05  # a prober buffers records for 20 ms, and this process may wait for a CPU
 _OPEN_SECONDS = 10.0
-_NODE_INTERVAL_SECONDS = 0.01  # at least: that the followers are clients too needs no more
+_NODE_INTERVAL_SECONDS = 0.01  # the shortest interval of the nodes' probes
 ETH_P_ARP = 0x0806
 
 
@@ -41,11 +41,11 @@ class Prober:
     """One prober's records, by kind and in the order of receipt, and its interval between probes."""
 
     interval: float
-    records: dict[bytes, list[Answer]] = field(
-        factory=lambda: {kind: list[Answer]() for kind in (ANSWERED, REFUSED, OPENED, CLOSED, LATE)}
+    records: dict[bytes, list[ProbeRecord]] = field(
+        factory=lambda: {kind: list[ProbeRecord]() for kind in (ANSWERED, REFUSED, OPENED, CLOSED, LATE)}
     )
 
-    def since(self, moment: float, kind: bytes = ANSWERED) -> list[Answer]:
+    def since(self, moment: float, kind: bytes = ANSWERED) -> list[ProbeRecord]:
         """Return the records received from a moment on."""
         records = self.records[kind]
         first = len(records)
@@ -77,9 +77,9 @@ class Feed:
             raise KubevipError(f"a prober ended with status {self.process.wait()}: {self.process.args!r}")
         data = self._rest + read
         whole = len(data) - len(data) % RECORD.size
-        for kind, asker, number, sent, received, by in RECORD.iter_unpack(data[:whole]):
-            answer = Answer(number=number, sent=sent, received=received, by=by.rstrip(b"\0").decode())
-            self.probers[int(asker)].records[kind].append(answer)
+        for kind, sender_id, number, sent, received, by in RECORD.iter_unpack(data[:whole]):
+            answer = ProbeRecord(number=number, sent=sent, received=received, by=by.rstrip(b"\0").decode())
+            self.probers[int(sender_id)].records[kind].append(answer)
         self._rest = data[whole:]
 
     @property
@@ -92,11 +92,11 @@ class Feed:
 
 @define
 class Watch:
-    """The probers by name. Made by `open_watch`.
+    """The running probers by name. Created by `open_watch`.
 
-    "icmp" and "http" ask from the client, "arp" from the watcher, "icmp n1" and so on from the nodes: a node that does
-    not hold the address is a client like others. `interval` is the time between two probes, in seconds; from the
-    nodes it is 10 ms at least.
+    "icmp" and "http" probe from the client, and "arp" from the watcher. "icmp n1" and so on probe from the nodes,
+    because a node that does not hold the address is a client too. `interval` is the time between two probes in seconds;
+    the nodes probe at most every 10 ms.
     """
 
     client: Host
@@ -109,7 +109,7 @@ class Watch:
     _feeds: set[int] = field(factory=set[int])  # the pipes of the probers among them
 
     def pump(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
-        """Collect for some time, or until `until` holds; returns whether it did.
+        """Collect records for `seconds`, or until `until()` is true. Return whether it became true.
 
         :raises KubevipError: when a prober has ended.
         """
@@ -125,7 +125,7 @@ class Watch:
 
     @property
     def unread(self) -> int:
-        """How many records of the probers wait to be read by this process; more than some hundred: it is behind."""
+        """The number of records that this process has not read yet. Several hundred mean that it is falling behind."""
         return sum(_unread_bytes(fd) for fd in self._feeds) // RECORD.size
 
     def macs(self, seconds: float) -> set[str]:
@@ -133,9 +133,9 @@ class Watch:
         return {answer.by for answer in self.probers["arp"].since(monotonic() - seconds)}
 
     def unanswered(self, seconds: float, nodes: Iterable[str] = ()) -> tuple[str, ...]:
-        """Return which probers of the client and of `nodes` lacked a fifth of their answers over `seconds`.
+        """Return the probers of the client and of `nodes` that missed over a fifth of their replies in `seconds`.
 
-        These end a moment ago: later answers may be on their way from a prober to here.
+        The period ends shortly before now, because the newest records may not have reached this process yet.
         """
         end = monotonic() - _DELIVERY_SECONDS
         names = ("icmp", "http", *(f"icmp {node}" for node in nodes))
@@ -197,8 +197,8 @@ class Watch:
 
 
 @define
-class Asking:
-    """The settings of one asker: name, kind ("icmp", "arp"), socket, ticks between two probes, and address."""
+class ProbeSpec:
+    """The settings of one probe sender: name, kind ("icmp", "arp"), socket, ticks between probes, and target."""
 
     name: str
     kind: str
@@ -212,22 +212,22 @@ def open_watch(lab: Lab, interval: float) -> Generator[Watch]:
     """Start the probers of the virtual IP and of the TCP port on it; they are killed when left."""
     watch = Watch(client=lab.client, address=VIP, port=VIP_PORT, interval=interval)
     seldom = max(round(_NODE_INTERVAL_SECONDS / interval), 1)
-    asking = [
-        Asking("icmp", "icmp", icmp_socket(lab.client), 1, VIP),
-        Asking("arp", "arp", arp_socket(lab.watcher), 1, VIP),
+    specs = [
+        ProbeSpec("icmp", "icmp", icmp_socket(lab.client), 1, VIP),
+        ProbeSpec("arp", "arp", arp_socket(lab.watcher), 1, VIP),
     ]
     for node in lab.nodes:
-        asking.append(Asking(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), seldom, VIP))
+        specs.append(ProbeSpec(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), seldom, VIP))
     http = (interval, f"http:{VIP_PORT}:1:{VIP}")
-    with start_askers(watch, asking), watch.running("probes", http, {"http": Prober(interval=interval)}):
+    with start_probers(watch, specs), watch.running("probes", http, {"http": Prober(interval=interval)}):
         yield watch
 
 
 @contextmanager
-def start_askers(watch: Watch, asking: Sequence[Asking]) -> Generator[None]:
-    """Run the askers in one process inside the block, at the watch's interval; the process takes over their sockets."""
-    descriptors = [each.socket.fileno() for each in asking]
-    arguments = [f"{each.kind}:{each.socket.fileno()}:{each.every}:{each.address}" for each in asking]
+def start_probers(watch: Watch, specs: Sequence[ProbeSpec]) -> Generator[None]:
+    """Run the senders in one process during the block, at the watch's interval. The process takes their sockets."""
+    descriptors = [each.socket.fileno() for each in specs]
+    arguments = [f"{each.kind}:{each.socket.fileno()}:{each.every}:{each.address}" for each in specs]
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "kubevip_lab._programs.probes", str(watch.interval), *arguments],
         stdin=subprocess.DEVNULL,
@@ -235,9 +235,9 @@ def start_askers(watch: Watch, asking: Sequence[Asking]) -> Generator[None]:
         pass_fds=descriptors,
         start_new_session=True,
     )
-    for each in asking:
+    for each in specs:
         each.socket.close()
-    with watch.fed(process, {each.name: Prober(interval=watch.interval * each.every) for each in asking}):
+    with watch.fed(process, {each.name: Prober(interval=watch.interval * each.every) for each in specs}):
         yield
 
 
@@ -252,12 +252,12 @@ def icmp_socket(host: Host) -> socket.socket:
 
 
 def arp_socket(host: Host) -> socket.socket:
-    """Return a socket of `host` for ARP on its device."""
+    """Return a socket of `host` for ARP on its main interface."""
     return packet_socket(host, ETH_P_ARP)
 
 
 def packet_socket(host: Host, kind: int) -> socket.socket:
-    """Return a socket of `host` for frames of one kind (an EtherType) on its device."""
+    """Return a socket of `host` for frames of one kind (an EtherType) on its main interface."""
     with host.entered():
         packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
         packets.bind((DEVICE, kind))

@@ -1,4 +1,7 @@
-"""Sees which node holds which address: it asks every node by ARP, on its link and on a device that no fault touches."""
+"""Finds the holders of each address by sending ARP probes on the switch and on each node's spy interface.
+
+No fault affects a spy interface, so a split brain is visible even while a node's main link is down.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from attrs import define, field
 from kubevip.errors import KubevipError
 from kubevip_lab._programs.record import ANSWERED, LATE
 from kubevip_lab._watch.measure import Overlap, Stretch, Tracker, overlaps
-from kubevip_lab._watch.watch import Asking, Watch, arp_socket, start_askers
+from kubevip_lab._watch.watch import ProbeSpec, Watch, arp_socket, start_probers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
@@ -24,22 +27,22 @@ _SPY_EVERY = 2
 _COLLECT_SECONDS = 0.25
 _STEADY_SECONDS = 0.3
 _STEADY_PROBES = 3
-_WIRE_TOLERANCE_SECONDS = 0.005  # so long an answer may wait in the switch; one to a spy has no such way
+_WIRE_TOLERANCE_SECONDS = 0.005  # a reply may be queued this long in the switch; spy interfaces bypass it
 
 
 @define
 class Witness:
-    """Collects the nodes' answers about each address. Made by `open_witness`.
+    """Collects the nodes' ARP replies for each address. Created by `open_witness`.
 
-    `held` has the answers on the nodes' second devices, `own` those for a node's own address, which no fence guards,
-    and `wire` those on the wire. `late_seconds` is the longest time for which this watcher was kept from
-    asking. `askers` gives the kind ("wire", "spy", "own"), node and address of each prober, by its name.
+    `held` tracks the replies on the spy interfaces, and `wire` the replies on the switch. `own` tracks the replies for
+    each node's own address, which no fence blocks. `late_seconds` is the longest delay of the prober itself. `senders`
+    maps each prober's name to its kind ("wire", "spy", "own"), node and address.
     """
 
     lab: Lab
     vips: tuple[IPv4Address, ...]
     watch: Watch
-    askers: dict[str, tuple[str, str, str]]
+    senders: dict[str, tuple[str, str, str]]
     held: Tracker = field(factory=Tracker)
     own: Tracker = field(factory=Tracker)
     wire: Tracker = field(factory=Tracker)
@@ -48,7 +51,7 @@ class Witness:
     _collected_at: float = 0.0
 
     def watch_holders(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
-        """Watch for some time, or until `until` holds, which is asked now and then; returns whether it did."""
+        """Collect replies for `seconds`, or until `until()` is true. Return whether it became true."""
         end = monotonic() + seconds
         while True:
             self.watch.pump(min(max(end - monotonic(), 0.0), _COLLECT_SECONDS))
@@ -67,10 +70,13 @@ class Witness:
     def begin(self) -> None:
         """Forget all answers so far."""
         self._collect()
-        self.held, self.own, self.wire, self.late_seconds = Tracker(), Tracker(), Tracker(), 0.0
+        self.held = Tracker()
+        self.own = Tracker()
+        self.wire = Tracker()
+        self.late_seconds = 0.0
 
     def missing(self) -> str:
-        """Return the obstacle, or "" when one node answers for every address on the wire and all nodes take part."""
+        """Return why the nodes are not ready, or "" if each address has one holder and all nodes are ready."""
         for vip in self.vips:
             holders = self.find_holders(vip)
             if len(holders) != 1:
@@ -92,7 +98,7 @@ class Witness:
 
     def _collect(self) -> None:
         self._collected_at = monotonic()
-        for name, (kind, node, about) in self.askers.items():
+        for name, (kind, node, about) in self.senders.items():
             prober = self.watch.probers[name]
             for answer in prober.records[ANSWERED]:
                 host = self.lab.node_of(answer.by) or answer.by if kind == "wire" else node
@@ -107,20 +113,21 @@ class Witness:
 
 @contextmanager
 def open_witness(
-    lab: Lab, vips: Sequence[IPv4Address], *, asks_own: bool = False, interval: float = INTERVAL_SECONDS
+    lab: Lab, vips: Sequence[IPv4Address], *, probes_own_address: bool = False, interval: float = INTERVAL_SECONDS
 ) -> Generator[Witness]:
-    """Give every node a second device, and ask for the addresses inside the block.
+    """Give every node a spy interface, and probe the addresses during the block.
 
-    :param asks_own: ask each node for its own address as well, on the same way at the same time.
-    :param interval: seconds between two probes on the wire.
+    :param probes_own_address: also probe each node's own address, on the same path and at the same time.
+    :param interval: seconds between two probes on the switch.
     """
     watch = Watch(client=lab.client, address=vips[0], port=0, interval=interval)
-    asking, askers = list[Asking](), dict[str, tuple[str, str, str]]()
+    specs = list[ProbeSpec]()
+    senders = dict[str, tuple[str, str, str]]()
 
     def ask(kind: str, node: str, address: IPv4Address) -> None:
         sender, every = (lab.network.spy_socket(node), _SPY_EVERY) if node else (arp_socket(lab.watcher), 1)
-        asking.append(Asking(f"{kind} {node} {address}", "arp", sender, every, address))
-        askers[asking[-1].name] = kind, node, str(address)
+        specs.append(ProbeSpec(f"{kind} {node} {address}", "arp", sender, every, address))
+        senders[specs[-1].name] = kind, node, str(address)
 
     for vip in vips:
         ask("wire", "", vip)
@@ -128,7 +135,7 @@ def open_witness(
         lab.network.add_spy(node)
         for vip in vips:
             ask("spy", node, vip)
-        if asks_own:
+        if probes_own_address:
             ask("own", node, lab.network.hosts[node].address)
-    with start_askers(watch, asking):
-        yield Witness(lab=lab, vips=tuple(vips), watch=watch, askers=askers)
+    with start_probers(watch, specs):
+        yield Witness(lab=lab, vips=tuple(vips), watch=watch, senders=senders)

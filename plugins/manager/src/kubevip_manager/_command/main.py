@@ -1,4 +1,4 @@
-"""`kubevip manager`: writes the configuration of a kube-vip Pod, and becomes `kubevip run`."""
+"""`kubevip manager`: translates a kube-vip Pod's settings into a configuration, then executes `kubevip run`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import yaml
 from kubevip import Machine, __version__, save_file
 from kubevip.cli import needs_quotes, options_from, read_machine
 from kubevip.errors import ConfigError, NotPermittedError
-from kubevip_manager._command.memory import find_memory_limit, judge_memory_limit
+from kubevip_manager._command.memory import check_memory_limit, find_memory_limit
 from kubevip_manager._translation import manifests
 from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, Section, configuration, instance_of
 from kubevip_manager._translation.differences import find_differences
@@ -25,8 +25,8 @@ from kubevip_manager._translation.names import OLD_VARIABLES, SETTINGS
 from kubevip_manager._translation.settings import BOOLEANS, Settings, add_flags, unknown_variables
 
 NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
-#: Every container may write there, also one with a read-only root.
-MEMORY_FOLDER = Path("/dev/shm")
+#: This directory is writable in every container, even with a read-only root file system.
+MEMORY_DIRECTORY = Path("/dev/shm")
 #: Some installers ask for a manifest with `_ADDRESS_`, `${VIP}`, `{{ vip }}` or `<vip>` in it, and replace that later.
 _PLACEHOLDER = re.compile(r"^_\w+_$|\$[{(\w]|\{\{|<[\w -]+>")
 
@@ -36,7 +36,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--print", action="store_true", help="print the native configuration, and run nothing")
     purpose = "print such a manifest in kube-vip's shape, and run nothing"
     parser.add_argument("--manifest", choices=("pod", "daemonset", "rbac"), help=purpose)
-    parser.epilog = "It also takes the flags and variables of kube-vip 0.4 to 1.2. A variable outranks its flag."
+    parser.epilog = "It also takes the flags and variables of kube-vip 0.4 to 1.2. A variable overrides its flag."
     parser.add_argument("--image", default="kubevip", help=argparse.SUPPRESS)
     for flag in ("--inCluster", "--taint"):
         parser.add_argument(flag, nargs="?", const="true", default="false", choices=BOOLEANS, help=argparse.SUPPRESS)
@@ -44,10 +44,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print a manifest or the configuration; else run the daemon in the place of this process.
+    """Print a manifest or the configuration, or replace this process with the daemon.
 
-    :raises ConfigError: a setting is wrong, or asks for a missing feature.
-    :raises NotPermittedError: the role lacks a right, or there is no folder that can be written.
+    :raises ConfigError: a setting is invalid, or enables a feature that kubevip lacks.
+    :raises NotPermittedError: the Pod's role lacks a permission, or no directory is writable.
     """
     for warning in unknown_variables(os.environ):
         _warn(warning)
@@ -63,7 +63,7 @@ def run(args: argparse.Namespace) -> int:
             _warn(warning)
     else:
         _check_pod(settings, written)
-        _become_daemon(args, settings, instance_of(settings, pod), _render(written))
+        _exec_daemon(args, settings, instance_of(settings, pod), _render(written))
     return 0
 
 
@@ -71,9 +71,9 @@ def _check_pod(settings: Settings, written: Section) -> None:
     from kubevip_manager._command.rights import check_rights  # printing needs no client
 
     does_more = settings.is_on("svc_enable") or not settings.is_on("vip_arp")
-    if warning := judge_memory_limit(find_memory_limit(), does_more=does_more):
+    if warning := check_memory_limit(find_memory_limit(), does_more=does_more):
         _warn(warning)
-    # The first process of a container never gets a signal that it has no handler for.
+    # PID 1 of a container ignores signals for which it has no handler.
     signal.signal(signal.SIGTERM, lambda number, frame: os._exit(0))
     check_rights(written)
 
@@ -117,20 +117,20 @@ def _read(path: Path) -> str:
         return ""
 
 
-def _become_daemon(args: argparse.Namespace, settings: Settings, instance: str, text: str) -> NoReturn:
+def _exec_daemon(args: argparse.Namespace, settings: Settings, instance: str, text: str) -> NoReturn:
     options = options_from(vars(args), os.environ)
     if args.instance or os.environ.get("KUBEVIP_INSTANCE"):
         instance = options.instance
-    # The usual folder, so that `kubevip status` in the container needs no option.
-    folders = (options.state_dir, MEMORY_FOLDER / f"kubevip-{instance}")
+    # Prefer the default directory, so that `kubevip status` in the container needs no option.
+    directories = (options.state_dir, MEMORY_DIRECTORY / f"kubevip-{instance}")
     is_named = bool(args.state_dir or os.environ.get("KUBEVIP_STATE_DIR"))
-    file = _write_configuration(folders[:1] if is_named else folders, f"manager-{instance}.yaml", text)
+    file = _write_configuration(directories[:1] if is_named else directories, f"manager-{instance}.yaml", text)
     if file.parent != options.state_dir:
         print(f"kubevip: {options.state_dir} is read-only; commands need --state-dir {file.parent}", file=sys.stderr)
     arguments = ["run", "--config", str(file), "--state-dir", str(file.parent), "--instance", instance]
     if node := settings.text("vip_nodename"):
         arguments += ["--node", node.lower()]
-    # Before 0.9 the levels were those of logrus, in which 5 is debug; since then those of slog.
+    # kube-vip before 0.9 uses logrus's levels, where 5 is debug. Later versions use slog's, where debug is negative.
     if (level := settings.number("vip_loglevel")) < 0 or level in (5, 6):
         arguments += ["--log-level", "debug"]
     rest = {name: it for name, it in os.environ.items() if name not in SETTINGS and name not in OLD_VARIABLES}
@@ -138,17 +138,17 @@ def _become_daemon(args: argparse.Namespace, settings: Settings, instance: str, 
     os.execve(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments], rest)
 
 
-def _write_configuration(folders: tuple[Path, ...], name: str, text: str) -> Path:
-    """Write the file, for this user alone, into the first folder that takes it.
+def _write_configuration(directories: tuple[Path, ...], name: str, text: str) -> Path:
+    """Write the file into the first writable directory, readable only by this user.
 
-    :raises NotPermittedError: none does.
+    :raises NotPermittedError: no directory is writable.
     """
-    for folder in folders:
+    for directory in directories:
         with suppress(OSError):
-            folder.mkdir(0o700, parents=True, exist_ok=True)
-            save_file(folder / name, text.encode(), sync=False)
-            return folder / name
-    raise NotPermittedError(f"cannot write to {' or '.join(map(str, folders))}; name a folder with --state-dir")
+            directory.mkdir(0o700, parents=True, exist_ok=True)
+            save_file(directory / name, text.encode(), sync=False)
+            return directory / name
+    raise NotPermittedError(f"cannot write to {' or '.join(map(str, directories))}; name a directory with --state-dir")
 
 
 def _hide_password(section: dict[str, object]) -> dict[str, object]:
@@ -156,7 +156,7 @@ def _hide_password(section: dict[str, object]) -> dict[str, object]:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes texts so that Kubernetes reads them as texts."""
+    """Quotes the strings that Kubernetes would otherwise parse as another type."""
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
         return yaml.ScalarNode("tag:yaml.org,2002:str", text, style="'" if needs_quotes(text) else None)

@@ -1,7 +1,8 @@
-"""Asks the API server whether the role grants what the features in use need.
+"""Asks the API server whether the Pod's role grants the permissions that the enabled features need.
 
-Without a right the Pod would look well and serve nothing, and the roll-out would go on to the next node. A server that
-gives no answer ends no start: the control plane's address may be needed to bring it up.
+Without a permission, the Pod would look healthy but serve nothing, and the rollout would continue to the next node. An
+unreachable API server does not prevent the start, because the server may need the control plane's virtual IP to come
+up.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ if TYPE_CHECKING:
 REQUEST_SECONDS = 10.0
 _REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _FOLLOW = ("list", "watch")
-_MOST_NAMED = 5
+_MAX_NAMED = 5
 
 
 class Right(NamedTuple):
-    """The right to one verb; without `namespace` in all namespaces, without `name` on all objects."""
+    """Permission for one verb. An empty `namespace` means all namespaces, and an empty `name` all objects."""
 
     verb: str
     resource: Resource
@@ -57,8 +58,8 @@ class Right(NamedTuple):
         return " ".join(filter(None, (self.verb, what, self.name, self.namespace and f"in namespace {self.namespace}")))
 
 
-class Need(NamedTuple):
-    """A feature works with all of `rights`, or else with all of `others` if there are any."""
+class Requirement(NamedTuple):
+    """A feature needs all of `rights`. If `others` is not empty, all of `others` is an alternative."""
 
     feature: str
     rights: tuple[Right, ...]
@@ -66,9 +67,9 @@ class Need(NamedTuple):
 
 
 def check_rights(written: Written) -> None:
-    """Return if the role is enough for a configuration of `kubevip manager`, or if the server does not tell.
+    """Check the role against a configuration of `kubevip manager`. Pass if the API server does not answer.
 
-    :raises NotPermittedError: naming the missing rights, and their features.
+    :raises NotPermittedError: permissions are missing; the message names them and their features.
     """
 
     async def ask() -> list[str]:
@@ -76,24 +77,25 @@ def check_rights(written: Written) -> None:
         async with open_api(config.access) as api:
             return await find_missing_rights(api, written)
 
-    if any(_needs_of_settings(written)) and (missing := anyio.run(ask)):
-        more = f"; and {len(missing) - _MOST_NAMED} more" if len(missing) > _MOST_NAMED else ""
-        raise NotPermittedError(f"add rights to the Pod's role: {'; '.join(missing[:_MOST_NAMED])}{more}")
+    if any(_settings_requirements(written)) and (missing := anyio.run(ask)):
+        more = f"; and {len(missing) - _MAX_NAMED} more" if len(missing) > _MAX_NAMED else ""
+        raise NotPermittedError(f"add permissions to the Pod's role: {'; '.join(missing[:_MAX_NAMED])}{more}")
 
 
 async def find_missing_rights(api: Api, written: Written) -> list[str]:
-    """Return a phrase for each need that the server is known to refuse."""
-    role, missing = _Role(api), dict[tuple[Right, ...], str]()
+    """Return a description of each requirement that the API server denies."""
+    role = _Role(api)
+    missing = dict[tuple[Right, ...], str]()
 
-    async def check(needs: Iterable[Need]) -> None:
+    async def check(needs: Iterable[Requirement]) -> None:
         for need in needs:
             if (refused := await role.refused(need.rights)) and (not need.others or await role.refused(need.others)):
                 missing.setdefault(refused, f"{', '.join(map(str, refused))} (for {need.feature})")
 
     try:
-        await check(_needs_of_settings(written))
+        await check(_settings_requirements(written))
         if "k8s" in written["sources"]:
-            await check(await _needs_of_services(api, written))
+            await check(await _all_service_requirements(api, written))
     except ApiError:  # the daemon reports it
         pass
     return list(missing.values())
@@ -103,72 +105,83 @@ def _rights(resource: Resource, verbs: Sequence[str], namespace: str = "") -> tu
     return tuple(Right(verb, resource, namespace) for verb in verbs)
 
 
-def _need_of_lease(feature: str, lease: LeaseName) -> Need:
-    """Return the need of an elector. It does without list and watch, as kube-vip does."""
-    return Need(feature, tuple(Right(it, LEASES, lease.namespace, lease.name) for it in ("get", "update", "create")))
+def _lease_requirement(feature: str, lease: LeaseName) -> Requirement:
+    """Return the permissions for a Lease election. Like kube-vip, it works without list and watch."""
+    return Requirement(
+        feature, tuple(Right(it, LEASES, lease.namespace, lease.name) for it in ("get", "update", "create"))
+    )
 
 
-def _needs_of_settings(written: Written) -> Iterator[Need]:
-    own, source = written["sources"]["manager"], written["sources"].get("k8s")
+def _settings_requirements(written: Written) -> Iterator[Requirement]:
+    own = written["sources"]["manager"]
+    source = written["sources"].get("k8s")
     for lease in own.get("leases", ()):
-        yield _need_of_lease("cp_enable", parse_lease_name(lease))
+        yield _lease_requirement("cp_enable", parse_lease_name(lease))
     if "balance" in own:
-        yield Need("lb_enable", _rights(NODES, _FOLLOW))
+        yield Requirement("lb_enable", _rights(NODES, _FOLLOW))
     if own.get("nodeLabels"):
-        patching, updating = (*_FOLLOW, "patch"), (*_FOLLOW, "get", "update")
-        yield Need("enable_node_labeling", _rights(NODES, patching), _rights(NODES, updating))
+        patching = (*_FOLLOW, "patch")
+        updating = (*_FOLLOW, "get", "update")
+        yield Requirement("enable_node_labeling", _rights(NODES, patching), _rights(NODES, updating))
     if source is not None:
-        yield Need("svc_enable", _rights(SERVICES, _FOLLOW, *source.get("namespaces", ())))
+        yield Requirement("svc_enable", _rights(SERVICES, _FOLLOW, *source.get("namespaces", ())))
         if lease := own["services"].get("lease"):
-            yield _need_of_lease("svc_enable", parse_lease_name(lease))
+            yield _lease_requirement("svc_enable", parse_lease_name(lease))
         if "peerAnnotations" in source:
-            yield Need("annotation", _rights(NODES, _FOLLOW))
+            yield Requirement("annotation", _rights(NODES, _FOLLOW))
 
 
-async def _needs_of_services(api: Api, written: Written) -> list[Need]:
-    """Return the needs of the Services that exist: a role may be bound in their namespaces alone."""
-    source, needs = written["sources"]["k8s"], list[Need]()
+async def _all_service_requirements(api: Api, written: Written) -> list[Requirement]:
+    """Return the requirements of the existing Services, because a role may be bound only in their namespaces."""
+    source = written["sources"]["k8s"]
+    needs = list[Requirement]()
     (scope,) = source.get("namespaces", ("",))
 
     def add(item: object) -> None:
         if is_for_class(service := as_mapping(item), source["loadBalancerClass"], only_class=source["onlyClass"]):
-            needs.extend(_needs_of_service(service, scope, written))
+            needs.extend(_service_requirements(service, scope, written))
 
     await api.request("GET", SERVICES.path(scope or None), timeout_seconds=REQUEST_SECONDS, each=add)
-    return needs or list(_needs_of_service({"metadata": {"namespace": scope}}, scope, written))  # of the first to come
+    return needs or list(
+        _service_requirements({"metadata": {"namespace": scope}}, scope, written)
+    )  # or of a future Service
 
 
-def _needs_of_service(service: JsonObject, scope: str, written: Written) -> Iterator[Need]:
-    source, annotations = written["sources"]["k8s"], inner(service, "metadata", "annotations")
+def _service_requirements(service: JsonObject, scope: str, written: Written) -> Iterator[Requirement]:
+    source = written["sources"]["k8s"]
+    annotations = inner(service, "metadata", "annotations")
     namespace, name = key_of(service)
     is_leased = asks_for_dhcp(service) and "agents" in written
     if source["writeStatus"] or is_leased:
         updating = Right("update", SERVICES, namespace, subresource="status")
-        yield Need("the status of Services", (Right("get", SERVICES, namespace), updating))
+        yield Requirement("the status of Services", (Right("get", SERVICES, namespace), updating))
     if source["leasePerService"] and not name:
-        yield Need("svc_election", _rights(LEASES, ("get", "update", "create"), namespace))
+        yield Requirement("svc_election", _rights(LEASES, ("get", "update", "create"), namespace))
     elif source["leasePerService"]:
         lease = lease_in_use(namespace, name, text(annotations, "kube-vip.io/leaseName").strip())
-        yield _need_of_lease("svc_election", lease)
+        yield _lease_requirement("svc_election", lease)
         for further in written["elections"][source["election"]]["leases"] if is_leased else ():
-            yield _need_of_lease("addresses by DHCP", parse_lease_name(further))
+            yield _lease_requirement("addresses by DHCP", parse_lease_name(further))
     is_local = text(service, "spec", "externalTrafficPolicy") == "Local"
     if is_local or text(annotations, "kube-vip.io/egress").lower() == "true":
         slices = _rights(ENDPOINT_SLICES, _FOLLOW, scope) if source["endpoints"] == "auto" else ()
-        yield Need(f"the Pods of Service {namespace}/{name}", _rights(ENDPOINTS, _FOLLOW, scope), slices)
+        yield Requirement(f"the Pods of Service {namespace}/{name}", _rights(ENDPOINTS, _FOLLOW, scope), slices)
 
 
 class _Role:
-    """The answers of the server about these credentials. A usual role takes one question for each verb and resource."""
+    """Asks the API server what these credentials may do, and caches the answers.
+
+    Wide permissions are checked first, so a typical role needs one request for each verb and resource.
+    """
 
     def __init__(self, api: Api) -> None:
         self._api = api
         self._answers: dict[Right, bool] = {}
 
     async def refused(self, rights: Sequence[Right]) -> tuple[Right, ...]:
-        """Return those of the rights that are missing.
+        """Return the permissions among `rights` that are missing.
 
-        :raises ApiError: the server does not tell.
+        :raises ApiError: the API server does not answer.
         """
         return tuple([it for it in rights if not await self._has(it)])
 

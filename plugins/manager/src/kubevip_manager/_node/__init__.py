@@ -1,1 +1,1 @@
-"""The source "manager": the duties of kube-vip that a file cannot express."""
+"""The source "manager": the features of kube-vip that a static configuration cannot express."""

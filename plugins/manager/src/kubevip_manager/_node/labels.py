@@ -1,4 +1,7 @@
-"""Gives the holder's Node kube-vip's labels, and takes them from other Nodes: a holder that died removes nothing."""
+"""Sets kube-vip's labels on the holder's Node.
+
+The holder also removes these labels from other Nodes, because a previous holder that crashed cannot remove them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.manager")
 
-REQUEST_SECONDS, GATHER_SECONDS, RETRY_SECONDS, STOP_SECONDS = 5.0, 0.5, 10.0, 1.0
+REQUEST_SECONDS = 5.0
+GATHER_SECONDS = 0.5
+RETRY_SECONDS = 10.0
+STOP_SECONDS = 1.0
 _LONGEST_NAME = 63
 
 
@@ -30,11 +36,12 @@ def _value_of(address: IPAddress) -> str:
 
 
 class NodeLabels:
-    """Keeps the labels equal to the held addresses.
+    """Keeps the Node labels in sync with the addresses that this node holds.
 
-    Another manifest may label the same Nodes, so only the labels of this one's addresses and Services are touched.
+    Another manifest may label the same Nodes, so only the labels for this manifest's addresses and Services are
+    changed.
 
-    :param addresses: the control plane's addresses; the first one has the label.
+    :param addresses: the control plane's addresses. Only the first address gets a label.
     """
 
     def __init__(
@@ -45,13 +52,18 @@ class NodeLabels:
         services: Reflector[Service],
         addresses: Latest[Mapping[str, IPAddress]],
     ) -> None:
-        self._api, self._node, self._nodes, self._services, self._addresses = api, node, nodes, services, addresses
+        self._api = api
+        self._node = node
+        self._nodes = nodes
+        self._services = services
+        self._addresses = addresses
         self._written: set[str] = set()
 
     async def run(self, status: Latest[Snapshot], changes: Latest[object]) -> None:
         """Write after each change of the status or of the cluster, until cancelled."""
         while True:
-            snapshot, seen = status.value, changes.value
+            snapshot = status.value
+            seen = changes.value
             try:
                 for node, labels in list(self._differences(snapshot)):
                     await self._patch(node, labels)

@@ -1,4 +1,4 @@
-"""The few facts of Services and Nodes that this source needs. Pure."""
+"""Extracts the few fields of Services and Nodes that this source needs. Does no I/O."""
 
 from __future__ import annotations
 
@@ -18,17 +18,19 @@ if TYPE_CHECKING:
     from kubevip_manager._config import Services
 
 #: kube-vip's labels: of the control plane's address, and the prefix of those of Services.
-HAS_IP, SERVICE_PROVIDED = "kube-vip.io/has-ip", "service-provided.kube-vip.io/"
-#: kube-vip makes a device for each Service with a lease. Its name is this, and the beginning of the Service's UID.
+HAS_IP = "kube-vip.io/has-ip"
+SERVICE_PROVIDED = "service-provided.kube-vip.io/"
+#: kube-vip creates an interface for each Service that uses DHCP. Its name is this prefix plus the start of the
+#: Service's UID.
 DHCP_DEVICE = "vip-"
 
 
 @frozen(kw_only=True)
 class Service:
-    """The addresses that a Service asks this manifest for, and its annotation kube-vip.io/leaseName.
+    """The addresses that a Service requests from this manifest, and its annotation kube-vip.io/leaseName.
 
-    `holder` is the node that kube-vip named when it wrote them into the status. `dhcp_device` is the device on which
-    kube-vip keeps an address that it has leased.
+    `holder` is the node that kube-vip named when it wrote the addresses into the status. `dhcp_device` is the interface
+    to which kube-vip assigns an address from DHCP.
     """
 
     addresses: tuple[IPAddress, ...] = ()
@@ -48,7 +50,8 @@ class Node:
 
 def read_service(value: JsonObject, chosen: Services) -> Service:
     """Return the facts of a Service; it has no addresses if it belongs to another load balancer."""
-    annotations, wanted = inner(value, "metadata", "annotations"), text(value, "spec", "loadBalancerClass")
+    annotations = inner(value, "metadata", "annotations")
+    wanted = text(value, "spec", "loadBalancerClass")
     is_of_class = wanted == chosen.load_balancer_class if wanted else not chosen.only_class
     is_ignored = text(annotations, "kube-vip.io/ignore").lower() == "true"
     if text(value, "spec", "type") != "LoadBalancer" or not is_of_class or is_ignored:
@@ -66,7 +69,7 @@ def read_service(value: JsonObject, chosen: Services) -> Service:
 
 
 def _leased(asked: Iterable[IPAddress], shown: Iterable[IPAddress], annotations: JsonObject) -> Iterable[IPAddress]:
-    """Return the addresses that a DHCP server gave for 0.0.0.0: the status has them, and kube-vip's annotation."""
+    """Return the addresses that DHCP assigned for 0.0.0.0, from the Service's status and kube-vip's annotation."""
     versions = {it.version for it in asked if it.is_unspecified}
     known = (*shown, *_addresses(text(annotations, "kube-vip.io/requestedIP").split(",")))
     return dict.fromkeys(it for it in known if it.version in versions)

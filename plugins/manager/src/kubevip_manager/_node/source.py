@@ -1,6 +1,6 @@
-"""The source "manager": publishes the addresses of a host name and the balancer of the API servers.
+"""The source "manager": publishes the addresses of a host name, and the load balancer for the API servers.
 
-It also runs the two duties that follow the node's status and publish nothing: the labels, and the leftovers.
+It also runs two tasks that publish nothing: labelling Nodes, and removing the addresses that kube-vip left behind.
 """
 
 from __future__ import annotations
@@ -42,29 +42,34 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.manager")
 
 PLACES = Places(root=Place(file="source manager"))
-LOOK_UP_SECONDS, ANSWER_SECONDS = 3.0, 10.0
+LOOK_UP_SECONDS = 3.0
+ANSWER_SECONDS = 10.0
 _VERSIONS = {"first": (4, 6), "ipv4": (4,), "ipv6": (6,), "dual": (4, 6)}
 
 
 class ManagerSource:
-    """Does the duties that the configuration names; it watches Nodes and Services only where one needs them."""
+    """Runs the tasks that the configuration enables. It watches Nodes and Services only if a task needs them."""
 
     def __init__(self, api: Api, config: ManagerConfig, host: Host) -> None:
-        self._api, self._config, self._host = api, config, host
+        self._api = api
+        self._config = config
+        self._host = host
         self._of_name: Mapping[str, IPAddress] = {}
         #: The virtual IPs of the control plane's group, from whichever source.
         self._addresses: Latest[Mapping[str, IPAddress]] = Latest({})
         self._changes: Latest[object] = Latest(None)
         self._nodes = Reflector(api, NODES, keep=read_node, rng=host.rng)
         chosen = config.services or Services()
-        keep, namespace = partial(read_service, chosen=chosen), next(iter(chosen.namespaces), None)
+        keep = partial(read_service, chosen=chosen)
+        namespace = next(iter(chosen.namespaces), None)
         self._services = Reflector(api, SERVICES, keep=keep, rng=host.rng, namespace=namespace)
         self.labels = NodeLabels(api, host.node_name, self._nodes, self._services, self._addresses)
         self._name_problem = ""
 
     async def run(self, feed: Feed) -> None:
         """Publish now and after each change, until cancelled."""
-        config, published = self._config, self._desired()
+        config = self._config
+        published = self._desired()
         feed.publish(published)
         async with create_task_group() as tg:
             if config.group is not None:
@@ -83,7 +88,8 @@ class ManagerSource:
             while config.host_name is not None or config.balance is not None:
                 seen = await self._changes.wait_for_change(seen)
                 if (desired := self._desired()) != published:
-                    feed.publish(published := desired)
+                    published = desired
+                    feed.publish(published)
             await sleep_forever()
 
     def status(self) -> Mapping[str, object]:
@@ -107,7 +113,8 @@ class ManagerSource:
     async def _follow_group(self, status: Latest[Snapshot]) -> None:
         seen = Snapshot()
         while True:
-            snapshot, found = status.value, dict(self._addresses.value)
+            snapshot = status.value
+            found = dict(self._addresses.value)
             for name, vip in snapshot.vips_since(seen).items():
                 if vip is not None and vip.group == self._config.group:
                     found[name] = vip.address
@@ -144,7 +151,7 @@ class ManagerSource:
         with fail_after(ANSWER_SECONDS):
             answers = await getaddrinfo(wanted.name, None, type=SOCK_STREAM)
         usable = {address for *_, (text, *_) in answers if not why_unusable(address := ip_address(text))}
-        # The lowest of several, and IPv4 first: all nodes must choose alike, whatever the order of the answer.
+        # Choose the lowest address, IPv4 first, because all nodes must agree whatever the order of the DNS answer.
         lowest = (
             min((it for it in usable if it.version == each), key=int, default=None)
             for each in _VERSIONS[wanted.families]
@@ -154,9 +161,11 @@ class ManagerSource:
         return {f"api{it.version}": it for it in (found[:1] if wanted.families == "first" else found)}
 
     def _desired(self) -> Desired:
-        config, vips = self._config, list[VirtualIP]()
+        config = self._config
+        vips = list[VirtualIP]()
         if config.host_name is not None and config.group is not None:
-            device, announcers = config.host_name.interface, config.host_name.announce
+            device = config.host_name.interface
+            announcers = config.host_name.announce
             vips += (
                 VirtualIP(
                     name=name, address=it, group=config.group, interface=device, announcers=announcers, places=PLACES
@@ -167,7 +176,7 @@ class ManagerSource:
         return Desired(vips=tuple(vips), load_balancers=tuple(balancers))
 
     def _balancers(self, balance: Balance) -> Iterator[LoadBalancer]:
-        """Yield a balancer for each address. Without Nodes there is none, and the holder's own API server answers."""
+        """Yield a load balancer for each address. Until Nodes are known, the holder's own API server answers."""
         virtual = self._addresses.value
         servers = {it for node in self._nodes.objects.values() if node.is_control_plane for it in node.addresses}
         for name, address in virtual.items():
@@ -176,7 +185,7 @@ class ManagerSource:
                 yield LoadBalancer(
                     name=f"API servers at {name}",
                     protocol="tcp",
-                    proxy="nft",  # it needs no socket, and the node's own API server has the port
+                    proxy="nft",  # nft needs no socket; the node's own API server already listens on the port
                     port=balance.port,
                     bind_to=(name,),
                     backends=tuple(Backend(address=str(it), port=balance.backend_port) for it in of_family),

@@ -1,7 +1,7 @@
-"""Writes the native configuration that behaves as kube-vip does with the same settings.
+"""Generates a native configuration that behaves like kube-vip with the same settings.
 
-It names kube-vip's Leases, so both programs elect together during a rolling update. It asks the API for nothing that
-kube-vip's role does not grant.
+The configuration uses kube-vip's Leases, so that both programs take part in the same election during a rolling update.
+It needs no permission beyond kube-vip's role.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ Section = dict[str, Any]  # Any: YAML
 
 ADMIN_CONF = "/etc/kubernetes/admin.conf"
 #: The group and the election of the control plane's address; the election of the Services.
-API, SERVICES = "api", "services"
+API = "api"
+SERVICES = "services"
 _MODES = {"vip_arp": "arp", "bgp_enable": "bgp", "vip_routingtable": "route"}
 #: Several kube-vips on one node differ in one of these.
 _DISTINCT = ("instance_name", "vip_leasename", "svc_leasename", "svc_namespace", "lb_class_name")
@@ -36,10 +37,10 @@ _DISTINCT = ("instance_name", "vip_leasename", "svc_leasename", "svc_namespace",
 
 @frozen(kw_only=True)
 class Pod:
-    """The facts that kube-vip finds in its container.
+    """What kube-vip detects in its container.
 
-    `namespace` is that of the service account, None without one. `kubeconfig` is the first of kube-vip's that is there.
-    `own_server` is the address of the host alias `kubernetes`.
+    `namespace` is the service account's namespace, or None. `kubeconfig` is the first of kube-vip's kubeconfig paths
+    that exists. `own_server` is the address of the host alias `kubernetes`.
     """
 
     machine: Machine
@@ -50,7 +51,7 @@ class Pod:
 
 
 def instance_of(settings: Settings, pod: Pod) -> str:
-    """Return an instance name that another kube-vip manifest on the same node does not get."""
+    """Return an instance name that differs from those of other kube-vip manifests on the same node."""
     roles = "".join(role for role in ("cp", "svc") if settings.is_on(f"{role}_enable"))
     return f"kv-{roles}{_suffix(settings, pod)}"
 
@@ -76,7 +77,8 @@ class _Writer:
     """Writes one configuration; `_own` is the section of the source `manager`."""
 
     def __init__(self, settings: Settings, pod: Pod) -> None:
-        self._settings, self._pod = settings, pod
+        self._settings = settings
+        self._pod = pod
         modes = [name for name in _MODES if settings.is_on(name)]
         if len(modes) != 1:
             raise settings.error((modes or ["vip_arp"])[-1], f"switch on exactly one of {', '.join(_MODES)}")
@@ -110,20 +112,21 @@ class _Writer:
             leftovers = {"retryPeriod": f"{period}s", "prefixes": prefixes}
             routed = {"ofServices": self._attaches_services, "onLoopback": True}
             self._own["leftovers"] = leftovers if self._mode == "arp" else {**leftovers, **routed}
-        # The first source wins an address, and a Service may ask for the control plane's.
+        # "manager" comes first, because the first source wins if a Service requests the control plane's address.
         self._file["sources"] = {"manager": self._own, **self._file["sources"]}
         return self._file
 
     def _find_access(self) -> Section:
-        """Return the way to the API that kube-vip takes."""
-        settings, pod = self._settings, self._pod
+        """Return the keys for reaching the API server in the same way as kube-vip."""
+        settings = self._settings
+        pod = self._pod
         if pod.kubeconfig is None:
             return {}
         if server := settings.text("kubernetes_addr"):
             return {"kubeconfig": pod.kubeconfig, "server": server if "://" in server else f"https://{server}"}
         if pod.kubeconfig != ADMIN_CONF or not settings.is_on("cp_enable"):
             return {"kubeconfig": pod.kubeconfig}
-        host = f"[{pod.own_server}]" if ":" in pod.own_server else pod.own_server  # the file names the virtual IP
+        host = f"[{pod.own_server}]" if ":" in pod.own_server else pod.own_server  # admin.conf points to the virtual IP
         server = f"https://{host}:{self._port('port')}"
         return {"kubeconfig": pod.kubeconfig, "server": server, "tlsServerName": "kubernetes"}
 
@@ -143,7 +146,7 @@ class _Writer:
             election = {"type": "anycast", "whenUnfit": "withdraw" if withdraws else "demote"}
         self._file["elections"][API] = election
         self._file["groups"] = {API: {"election": API, **({"healthCheck": check} if check else {})}}
-        interface = self._device(settings.text("vip_interface"), is_on_all_nodes=not has_lease)
+        interface = self._choose_interface(settings.text("vip_interface"), is_on_all_nodes=not has_lease)
         self._own["group"] = API
         self._add_addresses({"interface": interface, "announce": ["address", self._mode]})
         if settings.is_on("lb_enable"):
@@ -151,8 +154,8 @@ class _Writer:
                 raise settings.error("lb_fwdmethod", "kubevip has no tunnel, direct route or bypass; use masquerade")
             self._own["balance"] = {"port": self._port("lb_port"), "backendPort": self._port("port")}
 
-    def _device(self, named: str, *, is_on_all_nodes: bool) -> str:
-        """Return the device of some addresses. Those on all nodes are on `lo`, or the nodes would refuse each other."""
+    def _choose_interface(self, named: str, *, is_on_all_nodes: bool) -> str:
+        """Return the interface for some addresses. Anycast addresses use `lo`, or the nodes would detect a conflict."""
         return "lo" if is_on_all_nodes else named or ("auto" if self._mode == "arp" else "lo")
 
     def _add_addresses(self, placed: Section) -> None:
@@ -179,7 +182,7 @@ class _Writer:
             vips.append(vip)
 
     def _add_leased(self, host_name: str, placed: Section) -> None:
-        """Add the control plane's address as one that a DHCP server chooses; `host_name` may be ""."""
+        """Add the control plane's address as an address from DHCP. `host_name` may be ""."""
         name = "dhcp_mode" if self._settings.text("dhcp_mode") else "dns_mode"
         if self._settings.text(name).lower() in ("ipv6", "dual"):
             raise self._settings.error(name, "kubevip has no DHCPv6; name a fixed address")
@@ -187,7 +190,7 @@ class _Writer:
         self._file["sources"]["dhcp"] = {"addresses": [{"name": API, **named, "group": API, **placed}]}
 
     def _prefix(self, version: int) -> int | None:
-        """Return the length of the prefix that kube-vip gives addresses of a family; None: they stand alone."""
+        """Return the prefix length that kube-vip uses for an IP version, or None for a host prefix."""
         name = "vip_subnet" if self._settings.text("vip_subnet") else "vip_cidr"
         lengths = [it.removeprefix("/") for it in self._settings.listed(name) if it != "auto"]
         if not all(re.fullmatch(r"[0-9]{1,3}", it) and 0 < int(it) <= 128 for it in lengths):
@@ -196,7 +199,8 @@ class _Writer:
         return next((it for it in of_family if it not in (32, 128)), None)
 
     def _health_check(self, *, has_lease: bool) -> Section | None:
-        settings, prefix = self._settings, "control_plane_health_check_"
+        settings = self._settings
+        prefix = "control_plane_health_check_"
         if not (text := settings.text(f"{prefix}address")):
             if self._pod.kubeconfig is None and self._pod.namespace is not None:
                 return {"type": "apiserver", "port": self._port("port"), "timeout": "2s"}
@@ -204,11 +208,13 @@ class _Writer:
             return None if has_lease else self._port_check()
         try:
             url = urlsplit(text)
-            host, port = url.hostname or "", url.port
+            host = url.hostname or ""
+            port = url.port
             address = ip_address("127.0.0.1" if host in ("localhost", "kubernetes") else host)
         except ValueError:
             raise settings.error(f"{prefix}address", "expected a URL such as https://localhost:6443/livez") from None
-        period, authority = settings.number(f"{prefix}period_seconds"), settings.text(f"{prefix}ca_path")
+        period = settings.number(f"{prefix}period_seconds")
+        ca_file = settings.text(f"{prefix}ca_path")
         return {
             "type": "http",
             "address": str(address),
@@ -216,18 +222,20 @@ class _Writer:
             **({"port": port} if port else {}),
             "path": (url.path or "/") + (f"?{url.query}" if url.query else ""),
             "tls": url.scheme == "https",
-            **({"caFile": authority} if authority else {}),
+            **({"caFile": ca_file} if ca_file else {}),
             "interval": f"{period}s",
             "timeout": f"{min(period, settings.number(f'{prefix}timeout_seconds'))}s",
             "fall": settings.number(f"{prefix}failure_threshold"),
         }
 
     def _port_check(self) -> Section:
-        """Return a check of the port of this node's API server. A static Pod has no file of the CA for more."""
-        address, port = self._pod.own_server, self._port("port")
+        """Return a TCP check of this node's API server. A static Pod has no CA file for an HTTPS check."""
+        address = self._pod.own_server
+        port = self._port("port")
         with suppress(ValueError):  # kubernetes_addr names no address
             url = urlsplit(str(self._access.get("server", "")))
-            address, port = str(ip_address(url.hostname or "")), url.port or port
+            address = str(ip_address(url.hostname or ""))
+            port = url.port or port
         return {"type": "tcp", "address": address, "port": port}
 
     def _add_services(self) -> None:
@@ -240,7 +248,9 @@ class _Writer:
             "loadBalancerClass": settings.text("lb_class_name"),
             "onlyClass": settings.is_on("lb_class_only") or (is_exact and bool(settings.text("lb_class_name"))),
         }
-        election, own, is_on_all_nodes = SERVICES, {}, False
+        election = SERVICES
+        own = {}
+        is_on_all_nodes = False
         if settings.is_on("svc_election"):
             watched = {"namespace": settings.text("svc_namespace")} if namespaces else {}
             # The agent `dhcp` is no Service, and needs a Lease, too.
@@ -260,11 +270,11 @@ class _Writer:
         source = self._file["sources"]["k8s"] = {
             **self._access,
             **chosen,
-            # The name marks the statuses that these Pods write, so those of another manifest have another one.
+            # The group name marks the Service statuses that these Pods write, so each manifest needs its own.
             "group": SERVICES + _suffix(settings, self._pod),
             "election": election,
             "leasePerService": settings.is_on("svc_election"),
-            "interface": self._device(interface, is_on_all_nodes=is_on_all_nodes),
+            "interface": self._choose_interface(interface, is_on_all_nodes=is_on_all_nodes),
             "announce": ["address", self._mode] if self._attaches_services else [self._mode],
             "endpoints": "endpoints" if settings.is_on("enable_endpoints") else "auto",
             "writeStatus": not settings.is_on("disable_service_updates"),
@@ -304,7 +314,8 @@ class _Writer:
             raise settings.error("annotation", "kubevip reads peers from the Node for Services alone; set bgp_peers")
 
     def _add_observers(self) -> None:
-        everywhere, observers = "[::]" if self._pod.has_ipv6 else "0.0.0.0", dict[str, Section]()
+        everywhere = "[::]" if self._pod.has_ipv6 else "0.0.0.0"
+        observers = dict[str, Section]()
         if listen := self._settings.text("prometheus_server"):
             host, _, port = listen.rpartition(":")
             if not port.isdecimal():

@@ -1,6 +1,6 @@
-"""Names what kubevip does not do as kube-vip does, for the settings that it concerns.
+"""Warns where kubevip behaves differently from kube-vip with the given settings.
 
-Each is a row of "Differences" in docs/from-kube-vip.md.
+Each warning is a row of "Differences" in docs/from-kube-vip.md.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ def find_differences(settings: Settings) -> Iterator[str]:
     yield "a new Service gets one address of each family, and needs a sharing key to share it across namespaces"
     yield "kubevip does not write kube-vip.io/active-endpoint, and makes no device for kube-vip.io/serviceVLAN"
     if settings.is_on("svc_election"):
-        most = 100 * settings.lease_timing()[2]
-        yield f"a node holds at most {most} Leases, and fewer with a slow API; a longer vip_retryperiod allows more"
+        maximum = 100 * settings.lease_timing()[2]
+        yield f"a node holds at most {maximum} Leases, and fewer with a slow API; a longer vip_retryperiod allows more"
         if settings.text("prometheus_server"):
             yield "the metrics kube_vip_service_election_* do not exist; use kube_vip_is_leader"
     elif settings.is_on("vip_arp") or (settings.is_on("vip_routingtable") and settings.is_on("vip_leaderelection")):

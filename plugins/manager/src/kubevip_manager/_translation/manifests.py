@@ -51,8 +51,9 @@ def pod(settings: Settings, image: str, *, is_in_cluster: bool) -> Json:
 
 
 def daemonset(settings: Settings, image: str, *, is_in_cluster: bool, is_tainted: bool) -> Json:
-    """Return a DaemonSet of that Pod; one that `is_tainted` runs on the nodes of the control plane alone."""
-    spec, labels = pod(settings, image, is_in_cluster=is_in_cluster)["spec"], {"app.kubernetes.io/name": "kube-vip-ds"}
+    """Return a DaemonSet of that Pod. With `is_tainted` it runs only on control-plane nodes."""
+    spec = pod(settings, image, is_in_cluster=is_in_cluster)["spec"]
+    labels = {"app.kubernetes.io/name": "kube-vip-ds"}
     if is_tainted:
         roles = [f"node-role.kubernetes.io/{role}" for role in ("master", "control-plane")]
         terms = [{"matchExpressions": [{"key": role, "operator": "Exists"}]} for role in roles]
@@ -70,7 +71,9 @@ def daemonset(settings: Settings, image: str, *, is_in_cluster: bool, is_tainted
 
 def rbac(settings: Settings) -> list[Json]:
     """Return the service account, its role and their binding."""
-    account, group, role = _metadata(settings, _ACCOUNT), "rbac.authorization.k8s.io", "system:kube-vip-role"
+    account = _metadata(settings, _ACCOUNT)
+    group = "rbac.authorization.k8s.io"
+    role = "system:kube-vip-role"
     rules = [{"apiGroups": [api], "resources": resources, "verbs": verbs} for api, resources, verbs in _RULES]
     return [
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account},

@@ -89,7 +89,8 @@ USED = {
     "vip_cleanroutingtable": Setting("--cleanRoutingTable", False),
 }
 
-#: The features that kubevip lacks, each with its name and a remedy. A start with one of them would lose it in silence.
+#: The features that kubevip lacks, each with its name and a remedy. Enabling one is an error, so that it is not lost
+#: silently.
 MISSING = {
     "vip_wireguard": (Setting("--wireguard", False), "WireGuard", "keep kube-vip for it"),
     "enable_upnp": (Setting("", False), "UPnP", "forward the ports on the router"),

@@ -91,7 +91,7 @@ def _peer_options(password: str | None, *, is_multihop: bool) -> Section:
 
 
 def _families(settings: Settings, own: dict[str, str]) -> Section:
-    """Return the keys for routes of both families in one peering; `own` are the peer's settings of MP-BGP."""
+    """Return the keys for announcing both IP families in one BGP session. `own` has the peer's MP-BGP settings."""
     mode, *hops = (own.get(name) or settings.text(name) for name in ("mpbgp_nexthop", "mpbgp_ipv4", "mpbgp_ipv6"))
     if not mode:
         return {}

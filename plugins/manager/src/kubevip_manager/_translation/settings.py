@@ -1,4 +1,4 @@
-"""Reads kube-vip's flags and variables as kube-vip does: a variable outranks a flag, and an empty one is not set."""
+"""Reads kube-vip's flags and variables as kube-vip does: a variable overrides a flag, unless it is empty."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _OF_OTHERS = re.compile(r"container|(https?|ftp|all|no)_proxy")
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
-    """Add kube-vip's flags, which the help leaves to kube-vip's manual. A boolean stands alone or takes `=false`."""
+    """Add kube-vip's flags, hidden from `--help`. A boolean flag may stand alone or take a value such as `=false`."""
     for name, (flag, default) in SETTINGS.items():
         spellings = (flag, *SHORT_FLAGS.get(name, ()))
         if flag and isinstance(default, bool):
@@ -38,7 +38,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def unknown_variables(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each variable that looks like one of kube-vip's and is none."""
+    """Yield a warning for each unknown variable that looks like a kube-vip setting."""
     for name in sorted(environment.keys() - SETTINGS.keys() - OLD_VARIABLES.keys()):
         if name[:1].islower() and not _OF_OTHERS.fullmatch(name):
             near = difflib.get_close_matches(name.lower(), SETTINGS, n=1, cutoff=0.8)
@@ -63,10 +63,10 @@ class Settings:
             if environment.get(spelling):
                 self.given[name] = environment[spelling]
                 self._places[name] = Place(file="environment", path=(spelling,))
-        if problems := [Problem(place=self._places[name], message=why) for name, why in self._find_mistakes()]:
+        if problems := [Problem(place=self._places[name], message=why) for name, why in self._find_invalid_values()]:
             raise ConfigError(problems)
 
-    def _find_mistakes(self) -> Iterator[tuple[str, str]]:
+    def _find_invalid_values(self) -> Iterator[tuple[str, str]]:
         for name, text in self.given.items():
             default = SETTINGS[name].default
             if isinstance(default, bool) and text not in BOOLEANS:
@@ -90,13 +90,14 @@ class Settings:
         return int(self.text(name))
 
     def lease_timing(self) -> tuple[int, int, int]:
-        """Return the duration of a Lease, the deadline of its renewal, and the period of retries, in seconds.
+        """Return the Lease duration, the renew deadline and the retry period, in seconds.
 
-        kube-vip has had two sets of defaults. The shorter one is safe beside both: a Lease says how long its holder
-        wants others to wait, and the electors that ignore this are those with the shorter defaults. Under a duration
-        that is set, a short deadline speeds up nothing, so the longer defaults come first there.
+        kube-vip has had a short and a long set of defaults. The short set is safe next to either: a Lease states how
+        long other candidates must wait, and the versions that ignore this value use the short defaults. If the user
+        sets the duration, the long defaults are tried first, because a short deadline would then not speed up a
+        failover.
 
-        :raises ConfigError: the values that are set fit neither.
+        :raises ConfigError: the given values are invalid with both sets of defaults.
         """
         short = [self.number(name) for name in LONG_TIMING]
         long = [self.number(name) if name in self.given else it for name, it in LONG_TIMING.items()]
@@ -111,9 +112,9 @@ class Settings:
         return [it.strip() for it in self.text(name).split(",") if it.strip()]
 
     def read_address(self, name: str, text: str) -> IPAddress:
-        """Return an address that is part of a setting.
+        """Parse an address that is part of a setting.
 
-        :raises ConfigError: it is none.
+        :raises ConfigError: `text` is not an IP address.
         """
         try:
             return ip_address(text)

@@ -18,14 +18,17 @@ if TYPE_CHECKING:
 _VARIANTS = ("", "-nft", "-legacy")
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
 #: How long another program may hold the lock of the rules, and how long a tool may take altogether.
-_LOCK_SECONDS, _TOOL_SECONDS = 5, 10
+_LOCK_SECONDS = 5
+_TOOL_SECONDS = 10
 _LOCK_IS_BUSY = 4  # exit status RESOURCE_PROBLEM
 
 
 class IptablesBackend:
     """The chain of one instance of kubevip, in both families."""
 
-    name, look_seconds = "iptables", 30.0  # kube-proxy looks as often
+    # kube-proxy looks as often
+    name = "iptables"
+    look_seconds = 30.0
 
     def __init__(self, instance: str) -> None:
         self._chain = rules.chain_name(instance)

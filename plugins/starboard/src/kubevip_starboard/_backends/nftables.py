@@ -29,7 +29,8 @@ _UNSUPPORTED = (
 class NftablesBackend:
     """The table of one instance of kubevip."""
 
-    name, look_seconds = "nftables", 0.5
+    name = "nftables"
+    look_seconds = 0.5
 
     def __init__(self, instance: str) -> None:
         self._table = rules.table_name(instance)
@@ -52,7 +53,9 @@ class NftablesBackend:
             self.close()
             raise _explain(error) from error
         # the generation from before the change, so that no later change is overlooked
-        self._ranges, self._kept, self._generation = ranges, wanted, generation
+        self._ranges = ranges
+        self._kept = wanted
+        self._generation = generation
         return has_changed
 
     def remove(self) -> bool:

@@ -72,7 +72,8 @@ def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
     changes: list[Change] = []
     for version, (pools, *_) in SETS.items():
         where = nft.text(1, table) + nft.text(2, pools)
-        gone, new = before[version] - after[version], after[version] - before[version]
+        gone = before[version] - after[version]
+        new = after[version] - before[version]
         for kind, flags, found in ((nft.DELSETELEM, 0, gone), (nft.NEWSETELEM, nft.CREATE, new)):
             elements = [nft.element(key, is_end=is_end) for key, is_end in ends_of(found, version)]
             for start in range(0, len(elements), _CHUNK):

@@ -22,8 +22,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-FEW_ROWS, MOST_ROWS = 20, 200
-FEW_SERVERS, MOST_SERVERS = 24, 1000  # backends that are shown, of one load balancer and of all
+FEW_ROWS = 20
+MOST_ROWS = 200
+# backends that are shown, of one load balancer and of all
+FEW_SERVERS = 24
+MOST_SERVERS = 1000
 
 
 @frozen(kw_only=True)
@@ -94,7 +97,8 @@ def overview(
 
     :param led: each group's leader as this node saw it; `takeovers` are those that it saw, also of silent nodes.
     """
-    reports, node = (own, *others), status.node
+    reports = (own, *others)
+    node = status.node
     reported = {(report.node, it.name): it for report in reports for it in report.vips}
     vips = tuple(reported.get((it.holder or "", it.name), it) for it in status.vips)  # as its holder reports it
     members = [it for election in status.elections for it in election.members]

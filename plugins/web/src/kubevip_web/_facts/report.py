@@ -77,7 +77,8 @@ class Report:
 
 def report_of(status: Status, past: Past) -> Report:
     """Return this node's report, from its status and its history."""
-    node, listeners = status.node, status.listeners
+    node = status.node
+    listeners = status.listeners
     series = past.connections.by_listener
     return Report(
         node=node,

@@ -52,9 +52,11 @@ def address(vip: VipRow, led: Led | None, node: str) -> Address:
     :param led: this node's record of its group's leader.
     """
     holder = vip.holder or ""
-    since, is_older = vip.held_since if vip.is_held else None, False
+    since = vip.held_since if vip.is_held else None
+    is_older = False
     if since is None and led is not None and led.holder == holder:
-        since, is_older = led.since, led.is_older
+        since = led.since
+        is_older = led.is_older
     outage = vip.last_outage if vip.is_held and vip.last_outage else OutageRow()
     return Address(
         name=vip.name,

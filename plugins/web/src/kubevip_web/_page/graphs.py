@@ -49,7 +49,8 @@ def line(samples: Sequence[int], label: str, *, is_filled: bool = False) -> Mark
 
 def phases(milliseconds: Sequence[float], longest: float) -> Markup:
     """Return one bar that is as long as an outage beside the longest one, in a colour for each of its phases."""
-    parts, left = list[Markup](), 0.0
+    parts = list[Markup]()
+    left = 0.0
     for number, (part, phase) in enumerate(zip(milliseconds, PHASES, strict=False)):
         width = 100 * part / max(longest, 1.0)
         title = element("title", f"{phase}: {part:.0f} ms")

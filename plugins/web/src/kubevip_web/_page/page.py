@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 RELOAD_SECONDS = 15  # without JavaScript
 MOST_PROBLEMS = 30
 PERIODS = 48  # of the graph of takeovers
-SHORTEST_SECONDS, DAY_SECONDS = 600.0, 86400.0  # that it spans
+# that it spans
+SHORTEST_SECONDS = 600.0
+DAY_SECONDS = 86400.0
 MOST_TAKEOVERS = 10  # that are listed while not all rows are wanted
 
 
@@ -165,7 +167,8 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
 
 def _graphs(seen: Overview) -> Markup:
     watched = min(max(seen.now - seen.watched_since, SHORTEST_SECONDS), DAY_SECONDS)
-    period, since = watched / PERIODS, "24 h" if watched == DAY_SECONDS else span(watched)
+    period = watched / PERIODS
+    since = "24 h" if watched == DAY_SECONDS else span(watched)
     counts = counted(seen.takeovers, seen.now, periods=PERIODS, seconds=period)
     titles = [
         f"from {moment(seen.now - watched + number * period)[11:19]}: {_number(count, 'takeover')}"

@@ -26,10 +26,8 @@ def addresses(rows: Sequence[Address], now: float, pages: Mapping[str, str]) -> 
     longest = max((it.outage_total_ms or 0 for it in rows), default=0)
 
     def line_of(it: Address) -> Line:
-        name, since = (
-            join(element("b", it.address, class_="code"), _aside(it.name)),
-            ago(it.since, now, is_older=it.is_older),
-        )
+        name = join(element("b", it.address, class_="code"), _aside(it.name))
+        since = ago(it.since, now, is_older=it.is_older)
         cells = [name, _holder(it, pages), since, it.why or None, outage(it.outage_ms, it.outage_total_ms, longest)]
         return cells, not it.holder and not it.is_shared
 
@@ -61,7 +59,9 @@ def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Ma
     """Return the table of the machines that elect a holder, and how the node `own` hears them."""
 
     def line_of(it: MemberRow) -> Line:
-        name, address, heard_ms = it.name, it.address, it.heard_ms
+        name = it.name
+        address = it.address
+        heard_ms = it.heard_ms
         state = it.state + (", witness" if it.is_witness else "")
         return [
             join(node(name or address, pages), _aside(address if name else "")),
@@ -120,7 +120,8 @@ def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
             badge("stands by", "quiet"), element("span", listener.problem or listener.warning, class_="trouble")
         )
     is_used = len(samples) > 1 and any(samples)
-    waiting, errors = listener.waiting, listener.connect_errors
+    waiting = listener.waiting
+    errors = listener.connect_errors
     return join(
         element("b", f"{listener.connections:,}"),
         element("span", line(samples, "open connections over time"), class_="spark") if is_used else None,
@@ -165,7 +166,10 @@ def _servers(balancer: Balancer, now: float) -> Markup | None:
 
 def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
     """Return the line of a backend; `is_expected`: enough others are up, so that it may be down."""
-    name, requests, since, reason = backend.name, _requests(backend.requests), backend.since, backend.reason
+    name = backend.name
+    requests = _requests(backend.requests)
+    since = backend.since
+    reason = backend.reason
     if backend.weight == 0:
         return element("li", f"{name} drained", requests, class_="quiet")
     if backend.is_up:
