@@ -155,7 +155,7 @@ def plain(text: str) -> str:
 
 
 def metrics_page() -> Iterator[str]:
-    """Yield the paragraphs of docs/metrics.md."""
+    """Yield the paragraphs of docs/reference/metrics.md."""
     rows = list[tuple[str, ...]]()
     for family in Metrics(kube_vip_names=True).collect({}):
         name = family.name + "_total" * (family.type == "counter")
@@ -175,7 +175,7 @@ def metrics_page() -> Iterator[str]:
 
 
 def status_page() -> Iterator[str]:
-    """Yield the paragraphs of docs/status-json.md."""
+    """Yield the paragraphs of docs/reference/status-json.md."""
     yield "# The status as JSON"
     yield (
         "`kubevip status --json` prints one object, a [`Status`](#status). Later versions add keys, and remove none.\n"

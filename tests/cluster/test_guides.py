@@ -1,4 +1,4 @@
-"""The commands of docs/control-plane.md and docs/kubernetes.md, on three nodes of a control plane and a worker."""
+"""The commands of docs/how-to/install/control-plane.md and docs/how-to/install/kubernetes.md, on three nodes of a control plane and a worker."""
 
 import re
 from datetime import datetime
@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.cluster import CLIENT, SERVICES_STATE, VIP, documented, eventually, is_ready
 
 #: These tests probe by ping, which the closed ports would drop.
-QUICK_START = documented("kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
+QUICK_START = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
     " --only-service-ports", ""
 )
 
@@ -28,7 +28,7 @@ def test_control_plane_of_three_answers_at_the_address(cluster):
 def test_service_of_the_quick_start_answers(cluster):
     cluster.start_shop(1)
     cluster.sh("n1", QUICK_START)
-    cluster.sh("n1", documented("kubernetes.md", "kubectl expose deployment shop"))
+    cluster.sh("n1", documented("how-to/install/kubernetes.md", "kubectl expose deployment shop"))
     address = cluster.address_of("shop")
     assert eventually(lambda: cluster.ask(address), "an answer")[0].startswith("shop-")
     assert cluster.holders(address) == ["n4"]  # kubeadm excludes the control plane
@@ -51,7 +51,7 @@ def test_manifest_applied_again_takes_effect_by_a_roll_out(cluster):
     cluster.wait_for_roll_out()
     before = cluster.status("n4", SERVICES_STATE)["config"]["text_digest"]
     cluster.sh("n1", QUICK_START.replace(" | ", " --last-resort --metrics | "))
-    cluster.sh("n1", documented("manifests.md", "kubectl -n kube-system rollout status"))
+    cluster.sh("n1", documented("reference/manifests.md", "kubectl -n kube-system rollout status"))
     template = cluster.get("-n kube-system daemonset kubevip-services")["spec"]["template"]
     digests = {cluster.status(node, SERVICES_STATE)["config"]["text_digest"] for node in cluster.nodes}
     assert digests == {template["metadata"]["annotations"]["kubevip.io/config-digest"]} != {before}

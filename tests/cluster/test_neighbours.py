@@ -32,8 +32,8 @@ def cluster(nodes):
     for node in ("n2", "n3"):
         for file in ("/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/ca.crt"):
             nodes.sh(node, f"cat >{file}", input=nodes.sh("n1", f"cat {file}"))
-        nodes.sh(node, documented("control-plane.md", "mkdir"))
-        nodes.sh(node, documented("control-plane.md", f"kubevip manifest pod --vip {VIP} >"))
+        nodes.sh(node, documented("how-to/install/control-plane.md", "mkdir"))
+        nodes.sh(node, documented("how-to/install/control-plane.md", f"kubevip manifest pod --vip {VIP} >"))
     nodes.kubectl("taint nodes n1 node-role.kubernetes.io/control-plane-")
     nodes.sh(
         "n1", "kubevip manifest daemonset --services --pool default=192.168.0.200/29 --last-resort | kubectl apply -f -"

@@ -1,4 +1,4 @@
-"""kubevip comes, serves and leaves, by the commands of docs/kubernetes.md and docs/removal.md."""
+"""kubevip comes, serves and leaves, by the commands of docs/how-to/install/kubernetes.md and docs/how-to/install/uninstall.md."""
 
 import json
 import subprocess
@@ -10,8 +10,8 @@ from tests.packaging.helm import HELM, write_chart
 
 from kubevip_k8s.testing.real import find_program
 
-INSTALL = documented("kubernetes.md", "helm upgrade --install kubevip")
-BY_MANIFEST = documented("kubernetes.md", "kubevip manifest daemonset --services --pool")
+INSTALL = documented("how-to/install/kubernetes.md", "helm upgrade --install kubevip")
+BY_MANIFEST = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool")
 ELECTOR = "-kubeconfig $KUBECONFIG -namespace kube-system -name plndr-svcs-lock -identity other"
 LEASE = "-n kube-system lease plndr-svcs-lock"
 
@@ -33,7 +33,7 @@ def at_home(cluster, line):
 
 
 def serve(cluster):
-    cluster.sh("n1", documented("kubernetes.md", "kubectl expose deployment shop"))
+    cluster.sh("n1", documented("how-to/install/kubernetes.md", "kubectl expose deployment shop"))
     address = cluster.address_of("shop")
     assert eventually(lambda: cluster.ask(address), "an answer")[0].startswith("shop-")
     return address
@@ -82,7 +82,7 @@ def test_uninstalled_chart_leaves_lease_and_service_free(cluster):
     address = cluster.address_of("shop")
     eventually(lambda: holder_of_lease(cluster) == "kubevip-raft", "the nodes' Lease")
     with other_elector(cluster):
-        at_home(cluster, documented("removal.md", "helm -n kube-system uninstall"))
+        at_home(cluster, documented("how-to/install/uninstall.md", "helm -n kube-system uninstall"))
         check_removal(cluster, address)
 
 
@@ -96,7 +96,7 @@ def test_pods_by_a_lease_serve_after_pods_by_raft(cluster):
         eventually(lambda: holder_of_lease(cluster).startswith("n"), "a node as the holder")
         cluster.holder(address)
         eventually(lambda: cluster.ask(address), "an answer")
-    cluster.sh("n1", documented("kubernetes.md", "kubectl -n kube-system patch secret"))
+    cluster.sh("n1", documented("how-to/install/kubernetes.md", "kubectl -n kube-system patch secret"))
     cluster.sh("n1", BY_MANIFEST)
     cluster.wait_for_roll_out()
     eventually(lambda: holder_of_lease(cluster) == "kubevip-raft" and cluster.ask(address), "an answer by raft")
@@ -107,7 +107,9 @@ def test_deleted_manifest_takes_its_lease_along(cluster):
     address = cluster.address_of("shop")
     cluster.sh("n1", BY_MANIFEST.replace("kubectl apply", "kubectl delete"))
     eventually(lambda: not holder_of_lease(cluster), "no Lease")
-    cleaned = eventually(lambda: cluster.sh("n1", documented("removal.md", "kubevip uninstall")), "the Pods' end")
+    cleaned = eventually(
+        lambda: cluster.sh("n1", documented("how-to/install/uninstall.md", "kubevip uninstall")), "the Pods' end"
+    )
     assert cleaned == "Service default/shop: cleaned\n"
     assert "kubevip.io" not in json.dumps(cluster.get("service shop"))
     with other_elector(cluster):

@@ -15,7 +15,9 @@ MAY_FAIL = (
 
 def test_kubernetes_tests_of_load_balancers_pass(nodes):
     nodes.tool("create", 1, 2)
-    nodes.sh("n1", documented("kubernetes.md", "kubevip manifest daemonset --services --pool", "global="))
+    nodes.sh(
+        "n1", documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool", "global=")
+    )
     nodes.wait_for_roll_out()
     with suppress(CommandError):  # the report says which
         nodes.tool("upstream")

@@ -44,7 +44,7 @@ pytestmark = [
 VIP = "10.77.0.100"
 NODES = ("n1", "n2", "n3")
 POD = Path(__file__).with_name("pod.py")
-DOCUMENTED = Path(__file__).parents[2] / "docs" / "control-plane.md"
+DOCUMENTED = Path(__file__).parents[2] / "docs" / "how-to/install/control-plane.md"
 
 BY_LEASE = f"""\
 apiVersion: kubevip/v1

@@ -125,7 +125,7 @@ def test_client_never_hears_two_while_the_manual_is_followed(tmp_path: Path) -> 
     """The files and the import are those of from-keepalived.md; so is the order of the steps, there and back."""
     for program in ("keepalived", "haproxy", "killall"):
         find_program(program)
-    page = (Path(__file__).parents[2] / "docs/from-keepalived.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/how-to/migrate/from-keepalived.md").read_text()
     page = page.replace("192.168.0.75/24", f"{VIP}/16").replace("192.168.0.", "10.77.0.").replace("eth0", "e0")
     keepalived, haproxy, command, shown = re.findall(r"^```\w*\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)[:4]
     files = {"lb1": keepalived, "lb2": keepalived.replace("priority 101", "priority 100").replace("MASTER", "BACKUP")}

@@ -1,4 +1,4 @@
-"""The nodes of tools/machines, as a user of docs/bare-metal.md sees them. n1 is a guest; n2 and n3 are namespaces."""
+"""The nodes of tools/machines, as a user of docs/how-to/install/bare-metal.md sees them. n1 is a guest; n2 and n3 are namespaces."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class CommandError(OSError):
 
 def documented(heading: str, language: str = "console") -> list[str]:
     """Return the blocks of a section of the manual; those of a console as scripts, without prompts and output."""
-    page = (ROOT / "docs" / "bare-metal.md").read_text()
+    page = (ROOT / "docs" / "how-to/install/bare-metal.md").read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     blocks = re.findall(rf"^```{language}\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     assert blocks, heading

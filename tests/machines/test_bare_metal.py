@@ -1,4 +1,4 @@
-"""docs/bare-metal.md on a real machine, beside its firewalls, its network manager and its hypervisor."""
+"""docs/how-to/install/bare-metal.md on a real machine, beside its firewalls, its network manager and its hypervisor."""
 
 import json
 import re
@@ -99,7 +99,7 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
     assert f"firewall: firewalld blocks port 6443/tcp to {VIP}" in machines.doctor()
     machines.sh("n1", "firewall-cmd --permanent --add-port 6444/tcp")  # for the backend
     commands = machines.open_firewall()
-    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "bare-metal.md").read_text())
+    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "how-to/install/bare-metal.md").read_text())
     assert set(shown) <= set(commands)
     for node in MEMBERS:
         (machines.folder / f"www-{node}").mkdir()

@@ -1,4 +1,4 @@
-"""The Debian package on fresh machines: the first commands of docs/bare-metal.md, upgrades, and removal."""
+"""The Debian package on fresh machines: the first commands of docs/how-to/install/bare-metal.md, upgrades, and removal."""
 
 import re
 import subprocess
@@ -105,7 +105,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
 def test_manual_gives_a_pair_an_address(fleet, package):
     """The machines keep their names, and an emulated one needs a longer interval."""
     fleet.offer(package)
-    file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/pair.md").read_text(), re.DOTALL)[1]
+    file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/two-nodes.md").read_text(), re.DOTALL)[1]
     file = file.replace("name: lb", "name: n").replace("    id: 51\n", "    id: 51\n    interval: 3s\n")
     (fleet.folder / "config.yaml").write_text(file)
     for node in ("n1", "n2"):

@@ -1,4 +1,4 @@
-"""The Ansible role on fresh machines, by the command of docs/ansible.md."""
+"""The Ansible role on fresh machines, by the command of docs/how-to/install/ansible.md."""
 
 import re
 import shutil
@@ -10,7 +10,7 @@ from tests.machines.machines import CommandError, documented
 
 from kubevip import __version__
 
-PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/ansible.md").read_text(), re.MULTILINE)[1]
+PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/ansible.md").read_text(), re.MULTILINE)[1]
 CONFIG = with_slow_timing(documented("3. Configure", "yaml")[0]).partition("loadBalancers:")[0] + BALANCER
 
 

@@ -69,7 +69,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 def test_index_leads_to_every_page() -> None:
     linked = set(_LINK.findall(text_of("docs/index.md")))
-    pages = {path.name for path in (ROOT / "docs").glob("*.md")} - {"index.md"}
+    pages = {str(path.relative_to(ROOT / "docs")) for path in (ROOT / "docs").rglob("*.md")} - {"index.md"}
     assert pages <= linked
 
 
@@ -92,15 +92,15 @@ def whole_files(page: str) -> Iterator[str]:
     "page",
     [
         "README.md",
-        "docs/bare-metal.md",
-        "docs/checks-and-hooks.md",
-        "docs/configuration.md",
-        "docs/configuration-original.md",
-        "docs/control-plane.md",
-        "docs/from-keepalived.md",
-        "docs/getting-started.md",
-        "docs/pair.md",
-        "docs/routing.md",
+        "docs/how-to/install/bare-metal.md",
+        "docs/how-to/serve/follow-a-service.md",
+        "docs/reference/configuration.md",
+        "docs/reference/configuration-original.md",
+        "docs/how-to/install/control-plane.md",
+        "docs/how-to/migrate/from-keepalived.md",
+        "docs/tutorial/first-address.md",
+        "docs/how-to/serve/two-nodes.md",
+        "docs/how-to/serve/bgp.md",
     ],
 )
 def test_check_accepts_the_files_in_the_documentation(page: str) -> None:
@@ -127,12 +127,17 @@ def keys_of(cls: type) -> set[str]:
     ids=lambda cls: cls.__name__,
 )
 def test_every_key_without_a_table_is_documented(cls: type[Any]) -> None:
-    assert keys_of(cls) - code_words("docs/configuration.md") - code_words("docs/configuration-original.md") == set()
+    assert (
+        keys_of(cls)
+        - code_words("docs/reference/configuration.md")
+        - code_words("docs/reference/configuration-original.md")
+        == set()
+    )
 
 
 def test_every_variable_of_the_original_format_is_documented() -> None:
     names = {*environment.OVERRIDES, *environment.OBSOLETE}
-    assert names - code_words("docs/configuration-original.md") == set()
+    assert names - code_words("docs/reference/configuration-original.md") == set()
 
 
 # Commands
@@ -143,11 +148,11 @@ def test_every_variable_of_the_environment_is_documented() -> None:
     internal = set(re.findall(r'"(KUBEVIP_[A-Z_]+)"', (ROOT / "core/src/kubevip_keeper/_protocol.py").read_text()))
     names = {name for name in re.findall(r'"(KUBEVIP_[A-Z_]+)"', source)} - internal
     assert names
-    assert names - code_words("docs/commands.md") == set()
+    assert names - code_words("docs/reference/commands.md") == set()
 
 
 def test_exit_statuses_are_documented_as_they_are() -> None:
-    table = dict(re.findall(r"^\| (\d+) \| (.*?) \|$", text_of("docs/commands.md"), re.MULTILINE))
+    table = dict(re.findall(r"^\| (\d+) \| (.*?) \|$", text_of("docs/reference/commands.md"), re.MULTILINE))
     assert set(table) == {"0", *map(str, (BAD_RESULT, USAGE, NO_DAEMON, NOT_PERMITTED, REFUSED))}
 
 
@@ -157,7 +162,7 @@ def test_exit_statuses_are_documented_as_they_are() -> None:
 def test_every_hook_is_documented() -> None:
     hooks = {name for name, _ in inspect.getmembers(hookspecs, inspect.isfunction) if name.startswith("kubevip_")}
     assert hooks
-    assert hooks - code_words("docs/plugins.md") == set()
+    assert hooks - code_words("docs/how-to/extend/first-plugin.md") == set()
 
 
 @pytest.mark.process
@@ -165,7 +170,7 @@ def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     package = tmp_path / "kubevip_agent_heartbeat"
     package.mkdir()
     (package / "__init__.py").touch()
-    page = text_of("docs/plugins.md")
+    page = text_of("docs/how-to/extend/first-plugin.md")
     written = re.findall(
         r"`src/(\S+?\.py)`[^`]*(?:`[^`\n]+`[^`]*)*```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL
     )
@@ -175,7 +180,7 @@ def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     ]
     for path, code in written:
         (tmp_path / path).write_text(code)
-    (tmp_path / "test_it.py").write_text(blocks("docs/plugins.md", "python")[-1])
+    (tmp_path / "test_it.py").write_text(blocks("docs/how-to/extend/first-plugin.md", "python")[-1])
     (tmp_path / "run_it.py").write_text(
         """
 import sys
@@ -206,7 +211,7 @@ async def main():
 anyio.run(main)
 """
     )
-    (configured,) = (block for block in blocks("docs/plugins.md", "yaml") if "heartbeat" in block)
+    (configured,) = (block for block in blocks("docs/how-to/extend/first-plugin.md", "yaml") if "heartbeat" in block)
     result = subprocess.run(
         [sys.executable, "run_it.py"],
         input=configured,
@@ -233,7 +238,7 @@ WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-serve
     ],
 )
 def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_path: Path) -> None:
-    plugin, test = blocks(f"docs/plugin-{page}.md", "python")
+    plugin, test = blocks(f"docs/how-to/extend/{page}.md", "python")
     assert "kubevip._" not in plugin + test
     (tmp_path / f"{module}.py").write_text(plugin)
     checked = (
@@ -247,7 +252,7 @@ def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_pat
 
 @pytest.mark.anyio
 async def test_source_of_the_guide_feeds_a_running_core(tmp_path: Path) -> None:
-    page, plugin = "docs/plugin-source.md", tmp_path / "plugin.py"
+    page, plugin = "docs/how-to/extend/source.md", tmp_path / "plugin.py"
     plugin.write_text(blocks(page, "python")[0])
     (tmp_path / "sites.json").write_text(blocks(page, "json")[0])
     desired, _ = read_configuration(blocks(page, "yaml")[0].replace("/etc", str(tmp_path)).encode(), "c.yaml", {})

@@ -30,7 +30,11 @@ from kubevip_source_file.plugin import FileConfig
 DOCS = Path(__file__).parents[2] / "docs"
 CONFIGURATION = "\n".join(
     page.read_text()
-    for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md", DOCS / "dhcp.md")
+    for page in (
+        *sorted(DOCS.glob("configuration*.md")),
+        DOCS / "how-to/serve/follow-a-service.md",
+        DOCS / "how-to/serve/dhcp.md",
+    )
 )
 COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools", "removal")]
 COMMAND_PAGES.append((DOCS.parent / "plugins/lab/README.md").read_text())
@@ -171,17 +175,17 @@ def test_sections_have_the_options_of_their_commands() -> None:
 
 def test_every_metric_is_listed_as_it_explains_itself() -> None:
     page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["metrics_page"]
-    assert (DOCS / "metrics.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
+    assert (DOCS / "reference/metrics.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
 
 
 def test_every_key_of_the_status_is_listed() -> None:
     page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["status_page"]
-    assert (DOCS / "status-json.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
+    assert (DOCS / "reference/status-json.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
 
 
 def test_every_extra_is_listed() -> None:
     extras = tomllib.loads((DOCS.parent / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    cells = re.findall(r"^\| (`.*?) \|", (DOCS / "extras.md").read_text(), re.MULTILINE)
+    cells = re.findall(r"^\| (`.*?) \|", (DOCS / "reference/extras.md").read_text(), re.MULTILINE)
     assert set(re.findall(r"[\w-]+", " ".join(cells))) == set(extras)
 
 

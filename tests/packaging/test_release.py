@@ -121,7 +121,7 @@ def test_workflow_only_calls_make_and_uploads() -> None:
 @pytest.mark.parametrize(("heading", "most"), [("Three machines", 12), ("Two machines", 6)])
 def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path) -> None:
     """bash counts them, with each turn of a loop; here none of the programs exists, and none runs another."""
-    page = (ROOT / "docs/bare-metal.md").read_text()
+    page = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
     assert re.findall(r"^## (.*)", page, re.MULTILINE)[:2] == ["Three machines", "Two machines"]
     block = re.search(rf"## {heading}\n.*?```console\n(.*?)```", page, re.DOTALL)[1]
     script = "\n".join(re.findall(r"^[$>] (.*)", block, re.MULTILINE)).replace(".venv/bin/", "")
@@ -138,6 +138,6 @@ def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path
 
 def test_compose_file_of_the_manual_is_the_example() -> None:
     example = yaml.safe_load((ROOT / "examples/compose.yaml").read_text())
-    shown = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/containers.md").read_text(), re.DOTALL)[1]
+    shown = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/install/containers.md").read_text(), re.DOTALL)[1]
     assert yaml.safe_load(shown) == example
     assert tuple(example["services"]["kubevip"]["cap_add"]) == CAPABILITIES

@@ -53,7 +53,7 @@ def test_site_holds_every_page_and_what_pages_link_to(checkout: Path) -> None:
 
 
 def test_site_is_refused_for_a_broken_anchor(checkout: Path) -> None:
-    with (checkout / "docs" / "licence.md").open("a") as page:
+    with (checkout / "docs" / "reference/licence.md").open("a") as page:
         page.write("\n[keys](operations.md#no-such-heading)\n")
     result = build(checkout)
     assert result.returncode == 1

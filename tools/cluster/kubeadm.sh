@@ -1,4 +1,4 @@
-# Makes a cluster of the nodes, with the commands of docs/control-plane.md.
+# Makes a cluster of the nodes, with the commands of docs/how-to/install/control-plane.md.
 
 create() { # CONTROL-PLANE-NODES WORKERS
     local number
@@ -18,7 +18,7 @@ create() { # CONTROL-PLANE-NODES WORKERS
 
 write_static_pod() { # NODE PATTERN: runs the first `kubevip manifest pod` of the guide that matches
     local command
-    command=$(grep -m 1 "^kubevip manifest pod .*$2" "$CHECKOUT/docs/control-plane.md") || die "the guide has no $2"
+    command=$(grep -m 1 "^kubevip manifest pod .*$2" "$CHECKOUT/docs/how-to/install/control-plane.md") || die "the guide has no $2"
     run "$1" sh -ec "mkdir -p /etc/kubernetes/manifests; $command"
 }
 

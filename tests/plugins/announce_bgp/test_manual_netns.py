@@ -1,4 +1,4 @@
-"""The routers' configurations in docs/routing.md work."""
+"""The routers' configurations in docs/how-to/serve/bgp.md work."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,9 @@ from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-BLOCKS = re.findall(r"^```\w*\n(.*?)^```$", (Path(__file__).parents[3] / "docs/routing.md").read_text(), re.M | re.S)
+BLOCKS = re.findall(
+    r"^```\w*\n(.*?)^```$", (Path(__file__).parents[3] / "docs/how-to/serve/bgp.md").read_text(), re.M | re.S
+)
 BIRD_BEGINS = "router id 10.0.0.9;\nprotocol device {}\n"
 
 

@@ -113,7 +113,7 @@ def _changes(allocator: Allocator) -> Iterator[Renumbering]:
 
 
 def _differences(allocator: Allocator, claims: list[Claim]) -> Iterator[str]:
-    """Yield the "Differences" of docs/from-metallb.md that concern this cluster."""
+    """Yield the "Differences" of docs/how-to/migrate/from-metallb.md that concern this cluster."""
     if not (pools := [it for it in allocator.pools.pools.values() if it.is_of_metallb]):
         return
     yield "kubevip writes no status of MetalLB's objects, and its metrics have other names"

@@ -1,6 +1,6 @@
 """Warns where kubevip behaves differently from kube-vip with the given settings.
 
-Each warning is a row of "Differences" in docs/from-kube-vip.md.
+Each warning is a row of "Differences" in docs/how-to/migrate/from-kube-vip.md.
 """
 
 from __future__ import annotations

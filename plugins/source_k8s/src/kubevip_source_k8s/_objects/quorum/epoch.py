@@ -4,7 +4,7 @@ One record on the Secret names the current epoch and its voters. Every change of
 all nodes agree on the order of the changes. A node starts the next epoch only if a majority of the recorded voters
 cannot act: their Node is deleted or out of service, or they have written into the record that they have stopped. The
 election never moves more than one change of voters away from the record, so that majority has a voter in common with
-every quorum that could still form. "Epochs in Kubernetes" in docs/design-raft.md has the whole argument.
+every quorum that could still form. "Epochs in Kubernetes" in docs/explanation/raft.md has the whole argument.
 
 A voter writes two statements about itself:
 

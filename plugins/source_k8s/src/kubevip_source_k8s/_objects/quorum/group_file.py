@@ -1,7 +1,7 @@
 """The two files through which the agent `k8s-group` and this node's election talk to each other. Pure.
 
 The agent writes the group file: where the other nodes are, and what the API server has recorded. The election writes
-its report. docs/design-raft.md lists the fields of both.
+its report. docs/explanation/raft.md lists the fields of both.
 """
 
 from __future__ import annotations
