@@ -19,6 +19,7 @@ from kubevip import Latest
 from kubevip.errors import ElectionError
 from kubevip_election_raft import _leader_requests
 from kubevip_election_raft._config import RaftConfig
+from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import (
@@ -350,3 +351,28 @@ async def test_members_form_no_group_when_their_files_differ(tmp_path: Path, cap
         assert [record.getMessage() for record in caplog.records].count(str(one.status()["warnings"][0])) == 1
         await sleep(TIMING.promise)
         assert membership_of(one) is membership_of(two) is Membership.ASKS
+
+
+@pytest.mark.process
+async def test_member_restarts_with_a_removed_one_in_its_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the snapshot still has the address of the removed member: neither the log's end nor the configuration."""
+    rig = Rig(tmp_path, size=4)
+
+    def list_snapshots():
+        return [election._driver.node.raft.log.snapshot for election in rig.elections.values()]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(raft, "MAX_COMMITTED_ENTRIES", 1)
+        async with rig.running():
+            await until(lambda: all(knows_all(election) for election in rig.elections.values()))
+            await until(lambda: all(snapshot.index > 0 for snapshot in list_snapshots()))
+            patch.undo()
+            await rig.elections["n1"].request("remove", {"name": "n4"})
+            del rig.elections["n4"], rig.stands["n4"]
+            await until(lambda: all(election.status()["quorum"] == "3/3" for election in rig.elections.values()))
+    rig.config = evolve(rig.config, members=rig.config.members[:3])
+    rig.config = moved(rig.config, "n1", "n2", "n3")
+    async with rig.running():
+        assert await rig.holder()

@@ -356,11 +356,13 @@ class _Member:
                 logger.info("members=%s", ",".join(node.members))
             for name in sorted(node.non_voters.keys() ^ non_voters.keys()):
                 logger.info("guest=%s %s", name, "is here" if name in node.non_voters else "left")
-        leaving = [it.name for it in self._agreed if it.name not in node.members and it.name != self._name]
+        # After a restart only the snapshot may know the address of a member whose removal is later in the log.
+        leaving = endpoints_of(it for it in self._agreed if it.name not in node.members and it.name != self._name)
+        self._endpoints = leaving | self._endpoints
         self.transport.set_peers(self._endpoints_of((*node.roster.peers, *leaving)))
 
     def _address_notes(self) -> None:
-        """Exchange notes with the other members that may hold a cluster."""
+        """Exchange notes with the other members that may hold a group."""
         records = (*self._node.records, *self._node.non_voters.values())
         names = {it.name for it in records if not it.is_witness} & self._endpoints.keys()
         self.transport.notes.set_members(self._endpoints_of(names - {self._name}) if self._name in names else {})

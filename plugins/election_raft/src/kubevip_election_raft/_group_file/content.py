@@ -1,4 +1,7 @@
-"""Reads the group file, in which the agent `k8s-group` describes the cluster. docs/explanation/raft.md lists its fields."""
+"""Reads the group file, in which the agent `k8s-group` describes the cluster.
+
+docs/explanation/raft.md lists its fields.
+"""
 
 from __future__ import annotations
 
