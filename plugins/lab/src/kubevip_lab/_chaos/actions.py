@@ -233,7 +233,7 @@ def _rejoins_by_itself(cluster: Cluster) -> bool:
 
 
 def _wait_for_member_list(cluster: Cluster) -> None:
-    """Wait until each member of a raft cluster lists the members and addresses of the files."""
+    """Wait until each member uses the members and addresses of the configuration files."""
     wanted = {name: str(address) for name, address in cluster.plan.nodes.items()}
 
     def find_difference() -> str:
@@ -246,6 +246,10 @@ def _wait_for_member_list(cluster: Cluster) -> None:
 
     if cluster.setup.election == "raft":
         cluster.wait_for(find_difference)
+    elif cluster.setup.election == "vrrp":
+        # New members may restart this election. That interruption belongs to this round, not to the next one.
+        for node in cluster.members:
+            cluster.run_until_accepted(node, "reload")
 
 
 ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _STOP_SECONDS = 15.0  # TimeoutStopSec of the unit
 _COMMAND_SECONDS = 120.0  # longer than any command waits by itself
 _RETRY_SECONDS = 1.0
-# An upgrade gets a promise of up to 49 s (docs/how-to/install/upgrade.md). A failover or a start has to wait for its end.
+# An upgrade gets a promise of up to 49 s. A failover or a start has to wait for its end.
 _UPGRADE_PROMISE_SECONDS = 49.0
 
 
