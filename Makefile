@@ -68,6 +68,7 @@ lint: setup      ## Run linters and type checkers
 check-style:
 	$(BIN)/ruff check --quiet
 	$(BIN)/ruff format --check --quiet
+	$(BIN)/python tools/readability.py $(SOURCE)
 
 check-imports:
 	@mkdir -p build
@@ -80,7 +81,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 

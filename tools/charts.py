@@ -1,4 +1,6 @@
-"""Draw the charts of docs/reference/performance.md from the benchmarks' JSON: python tools/charts.py BENCHMARKS PICTURES.
+"""Draw the charts of docs/reference/performance.md from the benchmarks' JSON.
+
+Usage: python tools/charts.py BENCHMARKS PICTURES
 
 `make charts` does it after `make bench-failover bench-tcp bench-http`.
 """

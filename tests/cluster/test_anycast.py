@@ -1,4 +1,4 @@
-"""The static Pod of docs/how-to/serve/bgp.md: the API servers' address through a BIRD router, from `kubeadm init` on."""
+"""The static Pod of bgp.md: the API servers' address through a BIRD router, from `kubeadm init` on."""
 
 from tests.cluster.cluster import VIP, documented, eventually
 

@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/install/control-plane.md and docs/how-to/install/kubernetes.md, on three nodes of a control plane and a worker."""
+"""The commands of control-plane.md and kubernetes.md, on three nodes of a control plane and a worker."""
 
 import re
 from datetime import datetime

@@ -1,4 +1,4 @@
-"""kubevip comes, serves and leaves, by the commands of docs/how-to/install/kubernetes.md and docs/how-to/install/uninstall.md."""
+"""kubevip comes, serves and leaves, by the commands of kubernetes.md and uninstall.md."""
 
 import json
 import subprocess

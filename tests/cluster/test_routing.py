@@ -1,4 +1,4 @@
-"""The command of docs/how-to/serve/bgp.md: Services through a BIRD router, from two workers at once. Needs Debian's bird2."""
+"""The command of bgp.md: Services through a BIRD router, from two workers at once. Needs Debian's bird2."""
 
 import json
 from collections import Counter

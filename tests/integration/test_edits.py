@@ -22,6 +22,7 @@ from string import Template
 import attrs
 import pytest
 import yaml
+from kubevip._config.judgement import errors_of
 from tests.integration.node_state import allow_reading, read_proxy_state, read_state
 from tests.integration.traffic import Clients, Connection, backend, try_once
 from tests.plugins.announce_bgp.network import Node, open_network, watching_routes
@@ -30,7 +31,6 @@ from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import wait_until
 
 from kubevip import BackendCheck, Kind
-from kubevip._config.judgement import errors_of
 from kubevip._config.options import Options
 from kubevip._config.structuring.scalars import key_of
 from kubevip._config.survey import ChangeJudge

@@ -1,4 +1,4 @@
-"""`kubevip run` beside an API server, as its manifests and docs/how-to/install/kubernetes.md say: what is written there is served.
+"""`kubevip run` beside an API server, as its manifests and kubernetes.md say: what is written there is served.
 
 The API server is a process on a host of the lab: a real one where its programs are found, else that of
 `kubevip_k8s.testing`. Both know rights, and kubevip has there those that `kubevip manifest` gives to it.
@@ -319,7 +319,7 @@ def test_cluster_serves_the_entries_of_a_config_map(tmp_path: Path) -> None:
 
 
 def make_services(directory: Path, more: str = "") -> Callable[[Any, Any, Kubectl], Kubevip]:
-    """Write the file of docs/how-to/install/kubernetes.md, and a kubeconfig with the rights of `kubevip manifest rbac`."""
+    """Write the file of kubernetes.md, and a kubeconfig with the rights of `kubevip manifest rbac`."""
 
     def make(network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
         kubectl.apply(manifests("rbac"))

@@ -1,4 +1,4 @@
-"""The nodes of tools/machines, as a user of docs/how-to/install/bare-metal.md sees them. n1 is a guest; n2 and n3 are namespaces."""
+"""The nodes of tools/machines, as a user of bare-metal.md sees them. n1 is a guest; n2 and n3 are namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Debian package on fresh machines: the first commands of docs/how-to/install/bare-metal.md, upgrades, and removal."""
+"""The Debian package on fresh machines: the first commands of bare-metal.md, upgrades, and removal."""
 
 import re
 import subprocess

@@ -97,7 +97,8 @@ class Child:
         child._from_child, child._to_child, child._owed, kept = state["pipes"]
         for fd in state["pipes"]:
             os.set_inheritable(fd, False)
-        child._kept, child._lines = socket(fileno=kept), LineBuffer(protocol.LINE_LIMIT)
+        child._kept = socket(fileno=kept)
+        child._lines = LineBuffer(protocol.LINE_LIMIT)
         child._lines.feed(state["partial"].encode())
         return child
 

@@ -1,4 +1,4 @@
-"""The requests of an election at rest, in half an hour of virtual time, as docs/how-to/install/kubernetes.md counts them."""
+"""The requests of an election at rest, in half an hour of virtual time, as kubernetes.md counts them."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from anyio.abc import TaskGroup
+from kubevip._runtime.takeovers import Takeovers
 from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import Node, opened
 
@@ -22,7 +23,6 @@ from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.group import GroupState, GroupTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
-from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Election
 from kubevip.errors import AnnounceError

@@ -6,7 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 
 MIB = 1 << 20
-#: Limits that leave room for the program's files, and for a few hundred Services; docs/how-to/migrate/from-kube-vip.md has figures.
+#: Limits that leave room for the program's files, and for a few hundred Services.
+#: docs/how-to/migrate/from-kube-vip.md has figures.
 ENOUGH_MIB = 80
 ENOUGH_FOR_MORE_MIB = 96
 
