@@ -55,7 +55,7 @@ def host(folder: Path, number: int) -> tuple[RaftConfig, Host]:
     found = {"join": ["127.0.1.1"], "first": number == 1, "address": f"127.0.1.{number}", "ca_key": str(folder / "key")}
     (state / "group.json").write_text(json.dumps(found))
     name = f"n{number:02}"
-    return RaftConfig(group_file=state / "group.json", port=Port(PORT), most_voters=3), Host(
+    return RaftConfig(group_file=state / "group.json", port=Port(PORT), max_voters=3), Host(
         node_name=name, instance="default", state_dir=state, rng=Random(name), incarnation=1, will=leave_no_will
     )
 

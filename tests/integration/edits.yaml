@@ -36,7 +36,7 @@ shared:
   tls.certificates.0.keyFile: $other2
   tls.clientCaFile: $ca
   tls.clientCertificate: optional
-  tls.leastVersion: "1.3"
+  tls.minVersion: "1.3"
   backendTls.serverName: backend.example
   backendTls.certFile: $other
   backendTls.keyFile: $other2
@@ -166,9 +166,9 @@ proxies:
     tls.certificates.0.keyFile: $other2
     tls.clientCaFile: $ca
     tls.clientCertificate: optional
-    tls.leastVersion: "1.3"
+    tls.minVersion: "1.3"
     tls.ciphers: ECDHE+AESGCM
-    tls.certificateFolder: $folder
+    tls.certificateDirectory: $folder
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}
 - of: proxy http options
   at: loadBalancers.0.http
@@ -249,7 +249,7 @@ proxies:
     /loadBalancers.0.backends: [{url: "https://10.0.1.3:8443"}]
     tls.certificates: [{certFile: $shop}]
     backendTls: {caFile: $ca, serverName: backend.example}
-  edits: {<<: *tls, backendTls.serverName: alias.example, tls.ciphers: ECDHE+AESGCM, tls.certificateFolder: $folder}
+  edits: {<<: *tls, backendTls.serverName: alias.example, tls.ciphers: ECDHE+AESGCM, tls.certificateDirectory: $folder}
 - {of: proxy http, at: proxies.http, start: {/loadBalancers.0.type: http}, edits: {workers: 2}}
 - of: proxy nft options
   at: loadBalancers.0.nft
@@ -406,7 +406,7 @@ elections:
     join & groupFile & pki: [10.0.1.99, null, $pki]
     first: true
     address: 10.0.1.3
-    mostVoters: 3
+    maxVoters: 3
     caKey & pki: [$key, null]
 - of: election vrrp
   at: elections.vrrp
@@ -557,7 +557,7 @@ kubernetes:  # the API server is away: these edits show that the file's own addr
 - of: agent dhcp
   at: agents.dhcp
   start: *login
-  edits: {<<: [*api, *class], interface: e0, namespaces: [shop], trustAnnotations: true, mostLeases: 7}
+  edits: {<<: [*api, *class], interface: e0, namespaces: [shop], trustAnnotations: true, maxLeases: 7}
 - of: agent k8s-group
   at: agents.k8s-group
   start: {kubeconfig: $kubeconfig, file: $absent}

@@ -237,7 +237,7 @@ def play(directory, seed, actions):
     print("seconds until one node had the address:", sandbox.call(body))
 
 
-def test_address_outlives_the_loss_of_most_voters(tmp_path):
+def test_address_outlives_the_loss_of_max_voters(tmp_path):
     play(tmp_path, 0, ["lose_power", "join", "renumber", "confine", "rename"])
 
 

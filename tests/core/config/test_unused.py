@@ -53,7 +53,7 @@ def test_check_accepts_settings_that_may_have_an_effect(more, tmp_path):
 
 def test_keys_that_name_something_have_a_role():
     """A key `group` of a source makes its group, so it cannot be wrong."""
-    endings = (".groups", ".nodes", ".prefer", "caFile", "CaFile", "certFile", "certificateFolder")
+    endings = (".groups", ".nodes", ".prefer", "caFile", "CaFile", "certFile", "certificateDirectory")
     assert [name for name, field in list_keys().items() if name.endswith(endings) and not roles_in(field.type)] == []
 
 

@@ -155,12 +155,12 @@ async def test_next_agent_goes_on_while_the_server_is_down(server, tmp_path, may
 
 
 @pytest.mark.anyio
-async def test_service_waits_beyond_the_most_leases(server, tmp_path):
+async def test_service_waits_beyond_the_max_leases(server, tmp_path):
     cluster = cluster_with()
     for name in ("shop/a", "shop/b"):
         put_service(cluster, name, loadBalancerIP="0.0.0.0")
-    async with leasing(cluster, tmp_path, most_leases=1):
-        assert "mostLeases" in condition_of(service(cluster, "shop/b"), LEASED)["message"]
+    async with leasing(cluster, tmp_path, max_leases=1):
+        assert "maxLeases" in condition_of(service(cluster, "shop/b"), LEASED)["message"]
         cluster.delete(SERVICES, "shop", "a")
         await sleep(3)
         assert leased_address(service(cluster, "shop/b")) == SECOND

@@ -221,4 +221,4 @@ def test_cluster_that_no_frame_could_carry_is_refused(cluster: str) -> None:
 @pytest.mark.parametrize("number", [0, 2, 11, -1])
 def test_even_or_large_number_of_voters_is_refused(number: int) -> None:
     with pytest.raises(ValueError, match="expected an odd number from 1 to 9"):
-        RaftConfig(join=ip_address("192.168.0.75"), most_voters=number)
+        RaftConfig(join=ip_address("192.168.0.75"), max_voters=number)

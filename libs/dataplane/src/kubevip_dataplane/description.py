@@ -133,7 +133,7 @@ def _read_certificates(tls: FrontTls) -> Iterator[tuple[Sequence[str | int], str
         with suppress(OSError):
             in_directory = [files[0] for files in list_directory(str(tls.certificate_folder))]
             listed = {file for _, file in named}  # a file of the directory is listed to make it the default
-            named += [(("certificateFolder",), file) for file in in_directory if file not in listed]
+            named += [(("certificateDirectory",), file) for file in in_directory if file not in listed]
     for path, file in named:
         with suppress(OSError):
             if "CERTIFICATE-----" in (text := read_text(file)):

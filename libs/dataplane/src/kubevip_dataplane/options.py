@@ -175,7 +175,9 @@ class FrontTls:
     """A PEM file of CAs. If set, clients have to present a certificate that one of them signed."""
     client_certificate: Literal["required", "optional"] = "required"
     """With `clientCaFile`: whether a client without a certificate is turned away."""
-    least_version: Literal["1.2", "1.3"] = "1.2"
+    least_version: Literal["1.2", "1.3"] = field(
+        default="1.2", metadata={"key": "minVersion", "old_key": "leastVersion"}
+    )
     """The oldest version of TLS that clients may speak."""
 
     def __attrs_post_init__(self) -> None:
@@ -189,7 +191,9 @@ class WorkerTls(FrontTls):
 
     certificates: tuple[Certificate, ...] = ()
     """The server certificates: a client gets the one that contains the name that it asks for (SNI), else the first."""
-    certificate_folder: ServerCertificateFile | None = None
+    certificate_folder: ServerCertificateFile | None = field(
+        default=None, metadata={"key": "certificateDirectory", "old_key": "certificateFolder"}
+    )
     """A directory of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
     certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
     ciphers: str | None = None
@@ -244,7 +248,7 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
         if isinstance(front, WorkerTls) and front.certificate_folder is not None:
-            yield ("tls", "certificateFolder"), (DIRECTORY, str(front.certificate_folder))
+            yield ("tls", "certificateDirectory"), (DIRECTORY, str(front.certificate_folder))
     if back.ca_file is not None:
         yield ("backendTls", "caFile"), (str(back.ca_file),)
     if back.cert_file is not None:

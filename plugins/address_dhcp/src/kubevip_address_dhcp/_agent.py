@@ -56,7 +56,7 @@ class DhcpAgent:
         self._reflectors: list[Reflector[KeptService]] = []
         self._services: dict[Key, KeptService] = {}
         self._running: dict[Key, _Running] = {}
-        self._waiting: dict[Key, None] = {}  # for room below `most_leases`
+        self._waiting: dict[Key, None] = {}  # for room below `max_leases`
         self._dirty: dict[Key, None] = {}
         self._wakeup = Event()
         self._failure = ""
@@ -104,7 +104,7 @@ class DhcpAgent:
                 self._services.pop(key, None)
             self._waiting.pop(key, None)
             self._apply(network, tg, key, request)
-        while self._waiting and len(self._running) < self._config.most_leases:
+        while self._waiting and len(self._running) < self._config.max_leases:
             key = next(iter(self._waiting))
             del self._waiting[key]
             self._apply(network, tg, key, self._services[key].request)
@@ -124,7 +124,7 @@ class DhcpAgent:
                 tg.start_soon(self._release, network, before)
         if request is None or (request.refusal and known is None):
             return
-        if len(self._running) >= self._config.most_leases and known is None:
+        if len(self._running) >= self._config.max_leases and known is None:
             self._waiting[key] = None
             return
         client = Client(f"Service {'/'.join(key)}", request.identity, known=known, requested=request.requested)
@@ -175,7 +175,7 @@ class DhcpAgent:
         if (running := self._running.get(key)) is not None:
             return make_condition(running.client.lease, running.client.problem, now)
         if key in self._waiting:
-            return make_condition(None, f"{self._config.most_leases} Services have leases; raise mostLeases", now)
+            return make_condition(None, f"{self._config.max_leases} Services have leases; raise maxLeases", now)
         return make_condition(None, kept.request.refusal if kept.request is not None else "", now)
 
     async def _write_condition(self, key: Key) -> None:

@@ -18,6 +18,11 @@ else:  # the agent is still offered, so that it can report the missing package
     ApiOptions = object
 
 
+def _check_max_leases(_instance: object, _attribute: object, value: int) -> None:
+    if value < 1:
+        raise ValueError(f"expected 1 or more, got {value}")
+
+
 @frozen(kw_only=True)
 class DhcpAgentConfig(ApiOptions):
     """The agent "dhcp": addresses from a DHCP server for Services that ask for 0.0.0.0."""
@@ -33,11 +38,9 @@ class DhcpAgentConfig(ApiOptions):
     trust_annotations: bool = False
     """Whether a Service may choose its MAC address, its address and its interface, as with kube-vip. Its author can
     then take the lease of any machine."""
-    most_leases: int = 100
+    max_leases: int = field(default=100, validator=_check_max_leases, metadata={"old_key": "mostLeases"})
     """Further Services wait, so that Services cannot use up the server's addresses."""
 
     def __attrs_post_init__(self) -> None:
         if not _HAS_CLIENT:
             raise ValueError(f"this agent needs the Kubernetes client; {how_to_install('k8s')}")
-        if self.most_leases < 1:
-            raise ValueError(f"mostLeases: expected 1 or more, got {self.most_leases}")

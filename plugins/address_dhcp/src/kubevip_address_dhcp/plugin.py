@@ -44,7 +44,7 @@ def describe_source(config: DhcpSourceConfig, outlook: Outlook) -> Description:
 
 def describe_agent(config: DhcpAgentConfig, outlook: Outlook) -> Description:
     """Say which Services get leases."""
-    return Description(lines=(f"gets addresses by DHCP for up to {config.most_leases} Services that ask for 0.0.0.0",))
+    return Description(lines=(f"gets addresses by DHCP for up to {config.max_leases} Services that ask for 0.0.0.0",))
 
 
 _PROBLEM_KINDS = {

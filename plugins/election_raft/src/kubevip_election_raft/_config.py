@@ -108,7 +108,7 @@ class RaftConfig:
     group_file: Path | None = field(default=None, validator=_check_path)
     """Instead of `members` and `join`: a file in which another program lists the nodes and names the shared key.
     In a Kubernetes cluster the agent `k8s-group` writes it."""
-    most_voters: int = field(default=5, validator=_check_max_voters)
+    max_voters: int = field(default=5, validator=_check_max_voters, metadata={"old_key": "mostVoters"})
     """With `join` or `groupFile`: the maximum number of voters, an odd number. Non-voters hold addresses, too.
 
     Three voters tolerate the loss of one, and five the loss of two. The leader's value applies.

@@ -211,7 +211,7 @@ class _Member:
             seeds=self._listed,
             asks=True,
             own=start.state.own,
-            max_voters=start.config.most_voters if self._finds_itself else 0,
+            max_voters=start.config.max_voters if self._finds_itself else 0,
             has_certificates=not start.keys.keyring.is_plain,
         )
         if start.before is not None:

@@ -15,7 +15,7 @@ from cattrs import BaseValidationError, Converter, cols
 from cattrs.gen import make_dict_structure_fn, override
 
 from kubevip._config.structuring import hints, scalars
-from kubevip._config.structuring.scalars import NoMapping, Unexpected, key_of, phrase
+from kubevip._config.structuring.scalars import NoMapping, Unexpected, key_of, old_key_of, phrase
 from kubevip._contract.roles import CommandLine
 from kubevip._contract.scalars import Duration, Port
 
@@ -37,11 +37,9 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
 
         return hook
 
-    overrides = {
-        field.name: override(rename=key_of(field), struct_hook=hook_of(field))
-        for field in attrs.fields(attrs.resolve_types(wanted))
-        if field.init
-    }
+    fields = [field for field in attrs.fields(attrs.resolve_types(wanted)) if field.init]
+    overrides = {field.name: override(rename=key_of(field), struct_hook=hook_of(field)) for field in fields}
+    renamed = {old: key_of(field) for field in fields if (old := old_key_of(field))}
     # Type checkers take the overrides for the function's own options, with which they share the keyword arguments.
     make: Any = make_dict_structure_fn
     inner: _Hook = make(wanted, converter, **overrides)
@@ -49,9 +47,17 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
     def hook(value: Any, expected: Any) -> Any:
         if not isinstance(value, Mapping):
             raise NoMapping(value)
-        return inner(cast("Mapping[str, Any]", value), expected)
+        return inner(_with_current_keys(cast("Mapping[str, Any]", value), renamed), expected)
 
     return hook
+
+
+def _with_current_keys(given: Mapping[str, Any], renamed: Mapping[str, str]) -> Mapping[str, Any]:
+    """Return `given` with each old key replaced by its current spelling, which `renamed` has."""
+    for old, current in renamed.items():
+        if old in given and current in given:
+            raise ValueError(f'{old}: this is the old name of "{current}", which is also set; remove one of the two')
+    return {renamed.get(key, key): value for key, value in given.items()} if renamed else given
 
 
 def _union_hook(wanted: Any, converter: Converter) -> _Hook:

@@ -85,6 +85,11 @@ def key_of(attribute: attrs.Attribute[Any]) -> str:
     return head + "".join(word.capitalize() for word in tail)
 
 
+def old_key_of(attribute: attrs.Attribute[Any]) -> str | None:
+    """Return the former spelling of a field's key, which files may still use: its metadata "old_key"."""
+    return attribute.metadata.get("old_key")
+
+
 def show_value(value: object) -> str:
     """Show a value of the user's in a message, shortened."""
     if value is None:

@@ -3,7 +3,8 @@
 Keys are camelCase, so that a problem shows the path as the user wrote it. A configuration class may use str, int,
 float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their networks, enums, Literal, tuple[X, ...],
 Mapping[str, X], other attrs classes, `X | Y`, `X | None`, the types of `_contract/roles.py`, and object for "anything".
-A key that is not the camelCase of its field is given as `field(metadata={"key": "virtualIPs"})`.
+A key that is not the camelCase of its field is given as `field(metadata={"key": "virtualIPs"})`. An optional key
+that was renamed keeps its former spelling as `metadata={"old_key": "mostVoters"}`; a section may have either spelling.
 
 A validator of a field sees only the value (its `instance` is None) and is reported at the field; relations between
 fields are checked in `__attrs_post_init__`, whose ValueError is reported at the object, or at the key that it begins
@@ -28,7 +29,7 @@ from cattrs import (
 from kubevip._config.structuring.conversion import new_converter
 from kubevip._config.structuring.hints import explain_unknown_key, guess_key
 from kubevip._config.structuring.roles import roles_in
-from kubevip._config.structuring.scalars import Unexpected, key_of
+from kubevip._config.structuring.scalars import Unexpected, key_of, old_key_of
 from kubevip._contract.roles import Role
 from kubevip.errors import ConfigError
 
@@ -76,7 +77,7 @@ def _walk(error: BaseException, path: Path, data: object, form: Any) -> Iterator
         for inner in error.exceptions:
             if isinstance(inner, KeyError) and inner.args[0] in mistyped:
                 continue  # the key is there with a typo, which is reported
-            step, inner_form = _step(inner, error.cl, form)
+            step, inner_form = _step(inner, error.cl, form, data)
             value = _value_at(data, step)
             # In a mapping of secrets, a key without a value may be "NAME=secret", or the end of `{NAME: sec,ret}`.
             is_pasted = has_secret and value is None and isinstance(error, IterableValidationError)
@@ -135,11 +136,14 @@ def _at_its_key(data: object, path: Path, message: str) -> tuple[Path, str]:
     return ((*path, key), rest) if colon and isinstance(data, Mapping) and key in data else (path, message)
 
 
-def _step(error: BaseException, cls: Any, form: Any) -> tuple[Path, Any]:  # Any: type forms
-    """Return the step from `cls` to the place of `error`, and the type of the innermost field there."""
+def _step(error: BaseException, cls: Any, form: Any, data: object) -> tuple[Path, Any]:  # Any: type forms
+    """Return the step from `cls` to the place of `error`, as `data` spells it, and the type of the field there."""
     for note in getattr(error, "__notes__", ()):
         if isinstance(note, AttributeValidationNote):
             field = getattr(attrs.fields(attrs.resolve_types(cls)), note.name)
+            old_key = old_key_of(field)
+            if old_key and isinstance(data, Mapping) and old_key in data:
+                return (old_key,), field.type
             return (key_of(field),), field.type
         if isinstance(note, IterableValidationNote):
             return (note.index,), form

@@ -106,7 +106,7 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         draft.lose(line, "this port is left out: kubevip takes certificate files and then one directory, by full paths")
         return None
     tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in directories]}
-    tls["certificateFolder"] = directories and directories[0]
+    tls["certificateDirectory"] = directories and directories[0]
     if (verify := bind.value("verify")) in ("optional", "required"):
         ca_file = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
         tls |= {"clientCaFile": ca_file, "clientCertificate": verify}
@@ -140,4 +140,4 @@ def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft:
         draft.remark(RemarkKind.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
         ciphers = ""
     is_newest = min_version == "TLSv1.3" or (not min_version and bind.last("no-tlsv12", "force-tlsv13"))
-    return {"leastVersion": "1.3"} if is_newest else {"ciphers": ciphers}
+    return {"minVersion": "1.3"} if is_newest else {"ciphers": ciphers}

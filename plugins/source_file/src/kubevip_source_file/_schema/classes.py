@@ -68,6 +68,8 @@ def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema
     for key, field in fields.items():
         schema = given.get(key) or _describe_type(field.type, (*within, cls))
         properties[key] = schema | ({"description": texts[field.name]} if field.name in texts else {})
+        if old_key := field.metadata.get("old_key"):
+            properties[old_key] = schema | {"description": f"The old name of `{key}`."}
     required = [key for key, field in fields.items() if field.default is attrs.NOTHING]
     described: Schema = {"type": "object", "properties": properties, "additionalProperties": False}
     return described | ({"required": required} if required else {})
