@@ -29,18 +29,23 @@ _TYPES = {
 
 @frozen(kw_only=True)
 class CheckStep:
-    """A further step of a check's dialogue: it sends, then it expects. The keys are those of `BackendCheck`."""
+    """A further step of a `tcp` or `tls` check, for protocols that need more than one exchange.
+
+    A step first sends its data, and then waits for the response that it expects. It needs at least one of the two.
+    """
 
     send: Secret | None = field(default=None, repr=False)  # it may hold a password
-    """Text to send. A step that sends nothing tests the same answer as the step before it."""
+    """Text to send to the backend, at most 4 KiB. A step that sends nothing tests the same response as the step before
+    it.
+    """
     send_hex: Secret | None = field(default=None, repr=False)
-    """Bytes to send instead of text."""
+    """Bytes to send instead of `send`, as pairs of hexadecimal digits such as `"00 0a ff"`."""
     expect: str | None = None
-    """Text that a good answer contains."""
+    """Text that the backend's response must contain, at most 4 KiB."""
     expect_hex: str | None = None
-    """Bytes to expect instead of text."""
+    """Bytes that the backend's response must contain, as pairs of hexadecimal digits. Use it instead of `expect`."""
     expect_pattern: str | None = None
-    """A regular expression to expect instead of text."""
+    """A regular expression that must match somewhere in the backend's response. Use it instead of `expect`."""
 
     @property
     def sent_bytes(self) -> bytes:
@@ -61,55 +66,92 @@ class CheckStep:
 
 @frozen(kw_only=True)
 class BackendCheck:
-    """The repeated check of each backend of a load balancer: `healthCheck: {type: http, path: /healthz}`.
+    """A health check of backends keeps clients away from the backends that have failed.
 
-    A check reaches a backend as clients' traffic does: with the same PROXY header, TLS and version of HTTP.
+    An example is `healthCheck: {type: http, path: /healthz}`. Only a backend that has passed the check gets new
+    connections or requests. Each check opens a new connection, and reaches the backend as client traffic does: with the
+    same PROXY protocol header, TLS settings and HTTP version.
+
+    Every node checks the backends, including the standby nodes, so a failover does not have to wait for a check.
     """
 
     type: Literal["tcp", "tls", "http", "https"]
-    """A backend has to accept a connection, encrypt it, or answer a request, in plain or encrypted."""
+    """What a backend has to do to pass. With `tcp` it has to accept a connection, and with `tls` it has to complete a
+    TLS handshake. With `http` and `https` it has to answer a request. `http` also uses TLS if the backend's URL begins
+    with `https://`.
+    """
     port: int | None = None
-    """Another port of the backend to check. It gets no PROXY header, and TLS only if `type` says so."""
+    """The port to check, if it is not the port that serves the clients. A check on another port sends no PROXY protocol
+    header, does not use HTTP/2, and uses TLS only if `type` is `tls` or `https`.
+    """
     host: str | None = None
-    """The `Host` of the request, and the server name of TLS where `backendTls` has none; None: the backend's own."""
+    """The `Host` header of the check's request. It is also the TLS server name, unless `backendTls` has a `serverName`.
+    The default is the backend's own name. A check of `type: tcp` cannot have this key.
+    """
     path: str = "/"
-    """The path that `http` and `https` request."""
+    """The path that an `http` or `https` check requests."""
     method: Literal["GET", "HEAD", "OPTIONS"] = "GET"
-    """The method of that request."""
+    """The method of the request that an `http` or `https` check sends."""
     status: int | str | None = None
-    """The status that a good answer has, or a range like "200-404"; None: any of 200 to 399."""
+    """The HTTP status with which a backend passes an `http` or `https` check. Give one status from 200 to 599, or a
+    range such as `"200-404"`. The default is `"200-399"`.
+    """
     send: Secret | None = field(default=None, repr=False)  # it may hold a password
-    """Text to send. With `http` and `https` it is the whole request, in which `${backend}` stands for HOST:PORT."""
+    """Text to send to the backend, at most 4 KiB. For an `http` or `https` check, the text is the whole request and
+    replaces `path` and `method`. In such a request, `${backend}` stands for the backend's `HOST:PORT`.
+    """
     send_hex: Secret | None = field(default=None, repr=False)
-    """Bytes to send instead of text, as pairs of hexadecimal digits; blanks between pairs are ignored."""
+    """Bytes to send instead of `send`, as pairs of hexadecimal digits such as `"00 0a ff"`. Spaces between the pairs
+    are ignored.
+    """
     expect: str | None = None
-    """Text that the first 64 KiB of a good answer contain; with `http` and `https`, of its body."""
+    """Text of at most 4 KiB that must appear in the first 64 KiB of the backend's response. An `http` or `https` check
+    searches only the body of the response.
+    """
     expect_hex: str | None = None
-    """Bytes to expect instead of text, written like `sendHex`."""
+    """Bytes that must appear in the backend's response, as pairs of hexadecimal digits. Use it instead of `expect`."""
     expect_pattern: str | None = None
-    """A regular expression to expect instead of text. It is searched in the bytes of the answer."""
+    """A regular expression, in Python's syntax, that must match somewhere in the first 64 KiB of the backend's
+    response. Use it instead of `expect`. An `http` or `https` check searches only the body of the response.
+    """
     then: tuple[CheckStep, ...] = ()
-    """Further steps of `tcp` and `tls`. Each begins when the step before it has got its expected answer."""
+    """Further steps of a `tcp` or `tls` check, each of which sends data, expects data, or both. A step begins when the
+    step before it has received the response that it expects.
+    """
     close_connections: bool = False
-    """Whether the connections of a backend are reset when it goes down, so that their clients connect again."""
+    """If true, kubevip resets the open connections of a backend when the check marks it as down. The clients can then
+    reconnect to a healthy backend.
+    """
     ca_file: CaFile | None = None
-    """CAs (PEM) that must have signed the certificate, with `tls` and `https`; None: any certificate is accepted."""
+    """A PEM file with the CAs that may sign the backend's certificate, for a `tls` or `https` check. Without this key
+    the check accepts any certificate.
+    """
     interval: Duration = field(default=Duration(2.0))
-    """The time from one probe to the next, in seconds."""
+    """The time from one check of a backend to the next, from `100ms` to `1h`."""
     retry_interval: Duration | None = None
-    """The pause after a result that counts towards `rise` or `fall`, in seconds; None: `interval` applies."""
+    """The time until the next check while a backend may be changing its state, which is after a result that counts
+    towards `rise` or `fall`. The range is `100ms` to `1h`, and the default is `interval`.
+    """
     down_interval: Duration | None = None
-    """The pause after any other result of a backend that is down, in seconds; None: `interval` applies."""
+    """The time until the next check of a backend that is down and has failed again. The range is `100ms` to `1h`, and
+    the default is `interval`.
+    """
     timeout: Duration = field(default=Duration(1.0))
-    """How long an answer may take, in seconds."""
+    """How long the backend may take to respond before the check fails, from `10ms` to `1h`."""
     connect_timeout: Duration | None = None
-    """How long a backend may take to accept, in seconds; `timeout` begins after that. None: `timeout` covers both."""
+    """How long the backend may take to accept the check's connection, from `10ms` to `1h`. If you set this key,
+    `timeout` starts when the connection is open. By default `timeout` covers both connecting and responding.
+    """
     rise: int = 2
-    """Good answers in a row after which a backend that was down is used again."""
+    """How many checks in a row a backend that is down has to pass before it gets clients again, from 1 to 100."""
     fall: int = 3
-    """Bad answers in a row after which a backend is down. The first answer after a start counts by itself."""
+    """How many checks in a row a backend has to fail before it is marked as down, from 1 to 100. The first result of a
+    new backend takes effect at once, without waiting for `rise` or `fall`.
+    """
     expect_healthy: int | None = None
-    """How many backends pass when nothing is wrong, such as 1 for a primary; the others are no problem. None: all."""
+    """How many backends pass the check when all is well, such as 1 if only the primary of a database passes.
+    `kubevip status` then reports a problem only when fewer backends pass. By default all backends are expected to pass.
+    """
 
     @property
     def statuses(self) -> tuple[int, int]:

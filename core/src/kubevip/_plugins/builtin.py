@@ -86,7 +86,10 @@ class SingleElection:
 
 @frozen(kw_only=True)
 class SingleConfig:
-    """The election of a single node has nothing to configure."""
+    """The election `single` is for one machine without peers.
+
+    The node always holds every group of this election, and there is no failover.
+    """
 
 
 @asynccontextmanager

@@ -38,23 +38,40 @@ class OnConflict(enum.Enum):
 
 @frozen(kw_only=True)
 class AddressConfig:
-    """The announcer "address": the address on the interface, behind a fence."""
+    """The announcer `address` assigns a virtual IP to a network interface of its holder.
+
+    It also sets up the fence: nftables rules that block the virtual IP as soon as the holder's lease expires. The fence
+    prevents a split brain even if kubevip hangs or is killed.
+    """
 
     fence: FencePolicy = FencePolicy.AUTO
-    """With `required` a node without nf_tables does not hold addresses; with `off` only the address lifetime protects
-    against a process that hangs, which has no hard bound."""
+    """Whether to use the fence, which blocks the virtual IP in the kernel when the holder's lease expires. `auto` uses
+    the fence if the kernel has nf_tables. With `required`, a node without nf_tables holds no addresses. With `off`,
+    only the lifetime of the address protects against a hung process, and the kernel may remove the address late.
+    Without a fence, no node takes over within 500 ms of the holder's last renewal.
+    """
     lifetime: Duration = field(default=Duration(10.0))
-    """How long an address stays when kubevip does not renew it, in whole seconds; 2 s when there is no fence."""
+    """How long the kernel keeps an address that kubevip has stopped renewing, in whole seconds and at least `2s`.
+    Without a fence the lifetime is always 2 seconds. With a fence, kubevip renews 100 addresses at a time, so it
+    lengthens the lifetime if there are more: tenfold for 1,000 addresses.
+    """
     renew: Duration = field(default=Duration(3.0))
-    """How often the lifetime is renewed; 0.5 s when there is no fence."""
+    """How often kubevip renews the lifetime of the addresses, from `100ms` to half of `lifetime`. Without a fence it
+    always renews every 500 ms.
+    """
     probes: int = 3
-    """How often to ask the network for an address before the first claim; 0 = do not ask. An address that a member of
-    its group has announced is claimed without this."""
+    """How many times the node asks the network whether another machine already uses an address, before it assigns the
+    address. The range is 0 to 10, and 0 turns this duplicate address detection off. The node skips the probes if a node
+    of the same group has already announced the address. If another machine answers, kubevip refuses only that virtual
+    IP, and probes for it again later.
+    """
     probe_interval: Duration = field(default=Duration(0.2))
-    """How long to wait for an answer to each probe. RFC 5227 1.1 waits 1-2 s, on networks of any size."""
+    """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""
     tell_clients: bool = True
-    """Whether a holder sends its list of open connections to the nodes that could follow it, and a new holder tells
-    those clients that their connections are gone."""
+    """If true, a new holder tells the clients of a failed node that their TCP connections are gone, so that they
+    reconnect without waiting for a timeout. For this, the holder sends its list of open connections to the nodes that
+    could replace it. It works only with the election `raft`.
+    """
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.
@@ -73,19 +90,30 @@ class AddressConfig:
 
 @frozen(kw_only=True)
 class ArpConfig:
-    """The announcer "arp": gratuitous ARP and unsolicited neighbour advertisements."""
+    """The announcer `arp` tells the other machines on the network segment that a virtual IP has moved to this node.
+
+    It sends gratuitous ARP for IPv4, and unsolicited neighbour advertisements for IPv6. List it after `address` in
+    `announce`.
+    """
 
     count: int = 3
-    """How many announcements follow a failover. Neighbours that run Linux ignore a second one within 1 s."""
+    """How many announcements a new holder sends after a failover, from 1 to 20. It sends the first at once."""
     interval: Duration = field(default=Duration(1.1))
-    """The time between these announcements."""
+    """The time between the announcements after a failover, from `50ms` to `60s`. The default is just over a second,
+    because Linux ignores a second change to an ARP entry within one second.
+    """
     refresh: Duration = field(default=Duration(60.0))
-    """How often to announce after that, so that no switch forgets where the address is (300 s); 0 = never."""
+    """How often the holder repeats the announcement later on, so that switches do not forget where the address is. Give
+    at least `1s`, or `0s` to turn the repetition off.
+    """
     on_conflict: OnConflict = OnConflict.DEFEND
-    """Whether to defend the address when another machine claims it."""
+    """What the holder does when another machine claims the virtual IP. With `defend`, it announces the address again,
+    at most once in 10 seconds. With `ignore`, it sends nothing. kubevip logs the conflict in both cases.
+    """
     rate: int = 20_000
-    """How many frames may leave per second and interface, when many addresses are taken at once; a tenth in one
-    burst."""
+    """The maximum number of frames per second that the node sends on one interface when it takes many addresses at
+    once, from 10 to 100000. A tenth of this number may leave in one burst.
+    """
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.
@@ -104,30 +132,44 @@ class ArpConfig:
 
 @frozen(kw_only=True)
 class ArpOptions:
-    """The announcement of one virtual IP: `announce: [address, {arp: {...}}]`."""
+    """These options change how the announcer `arp` announces one virtual IP.
+
+    Write them in the virtual IP's `announce`, as in `announce: [address, {arp: {alsoOn: [vlan7]}}]`.
+    """
 
     also_on: tuple[str, ...] = ()
-    """Further interfaces on which to announce the address and answer for it; `*`: all that lead to a network."""
+    """Further network interfaces on which the holder announces the virtual IP and answers requests for it. `"*"` stands
+    for all interfaces except those of containers and overlay networks.
+    """
 
 
 @frozen(kw_only=True)
 class VirtualRoute:
-    """A route of the holder, as `ip route` has it: `{to: 10.8.0.0/16, via: 192.168.0.1}`."""
+    """A route that the node has while it holds the virtual IP, such as `{to: 10.8.0.0/16, via: 192.168.0.1}`.
+
+    A `unicast` route needs `via`, `interface` or both. A route of any other type cannot have these keys.
+    """
 
     to: IPv4Network | IPv6Network
-    """The destination; `0.0.0.0/0` or `::/0` for a default route."""
+    """The destination network. Use `0.0.0.0/0` or `::/0` for a default route."""
     via: IPAddress | None = None
-    """The gateway; None: the destination is on the link of `interface`."""
+    """The IP address of the gateway. Without a gateway, the destination is directly reachable on `interface`."""
     interface: str | None = None
-    """The interface; None: the one that reaches `via`."""
+    """The network interface through which the packets leave. The default is the interface that reaches `via`."""
     source: IPAddress | None = None
-    """The source address that the machine prefers for this destination, such as the virtual IP."""
+    """The source address that the node prefers for packets to this destination, such as the virtual IP. By default the
+    kernel chooses it.
+    """
     table: int = 254
-    """The number of the routing table; 254 is `main`."""
+    """The number of the routing table that gets the route, from 1 to 4294967295. Table 254 is `main`."""
     metric: int = 0
-    """Of two routes to one destination the one with the lower metric is used; 0: the kernel's default."""
+    """The metric of the route, up to 4294967295. Of two routes to the same destination, the kernel uses the one with
+    the lower metric. 0 stands for the kernel's default.
+    """
     type: Literal["unicast", "blackhole", "unreachable", "prohibit"] = "unicast"
-    """Whether packets are forwarded, dropped, or refused with one of two ICMP errors."""
+    """The type of the route, as in `ip route`. `unicast` forwards packets, and `blackhole` drops them silently.
+    `unreachable` and `prohibit` reject them with an ICMP error.
+    """
 
     def __attrs_post_init__(self) -> None:
         if any(it is not None and it.version != self.to.version for it in (self.via, self.source)):
@@ -142,12 +184,20 @@ class VirtualRoute:
 
 @frozen(kw_only=True)
 class VirtualRoutesConfig:
-    """The announcer "virtual-routes": routes that come and go with a virtual IP. Each virtual IP lists its own."""
+    """The announcer `virtual-routes` adds routes to a node while it holds a virtual IP.
+
+    It corresponds to `virtual_routes` in keepalived. The announcer itself has no keys, because each virtual IP lists
+    its own routes.
+    """
 
 
 @frozen(kw_only=True)
 class VirtualRoutesOptions:
-    """The routes of one virtual IP: `announce: [address, arp, {virtual-routes: {routes: [...]}}]`."""
+    """These options list the routes that come and go with one virtual IP.
+
+    List `virtual-routes` after `address` in the virtual IP's `announce`, as in
+    `[address, arp, {virtual-routes: {routes: [{to: 10.8.0.0/16, via: 192.168.0.1}]}}]`.
+    """
 
     routes: tuple[VirtualRoute, ...] = ()
-    """The routes that the node has while it holds the address."""
+    """The routes that the node adds when it takes the virtual IP, and removes when it gives the address up."""

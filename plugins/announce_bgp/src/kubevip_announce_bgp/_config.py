@@ -92,18 +92,29 @@ def _check_range(key: str, value: float | None, low: float, high: float, unit: s
 
 @frozen(kw_only=True)
 class BfdConfig:
-    """BFD with one peer: both sides notice a broken path after `multiplier` intervals."""
+    """BFD (Bidirectional Forwarding Detection) notices a broken path to a router much sooner than BGP does.
+
+    The node and the router exchange packets at a short interval. Each side considers the path broken when `multiplier`
+    packets in a row are missing.
+    """
 
     interval: Duration = field(default=Duration(0.1))
-    """How often this node sends. Below 50 ms a busy machine causes false alarms."""
+    """How often this node sends a BFD packet, from `10ms` to `60s`. `kubevip check` warns about less than `50ms`,
+    because a busy machine then causes false alarms.
+    """
     receive_interval: Duration | None = None
-    """How often the router may send; default: `interval`."""
+    """The shortest interval at which the router may send BFD packets, from `10ms` to `60s`. The default is `interval`.
+    """
     multiplier: int = 3
-    """How many packets may be missing."""
+    """How many BFD packets in a row may be missing before the path counts as broken, from 2 to 255."""
     passive: bool = False
-    """With `multihop`: whether to wait for the router's first packet. Over one hop neither side may wait."""
+    """If true, this node sends no BFD packets until it has received one from the router. This applies only to a peer
+    with `multihop`, because over a single hop neither side may wait.
+    """
     minimum_ttl: int = 1
-    """With `multihop`: packets that arrive with a lower TTL are dropped. Over one hop it is always 255."""
+    """For a peer with `multihop`: the node drops BFD packets that arrive with a TTL below this number, from 1 to 255.
+    Over a single hop the TTL must always be 255.
+    """
 
     def __attrs_post_init__(self) -> None:
         _check_range("interval", self.interval, 0.01, 60, " s")
@@ -114,49 +125,84 @@ class BfdConfig:
 
 @frozen(kw_only=True)
 class PeerConfig:
-    """One router."""
+    """A peer is a router with which the node has a BGP session.
+
+    Each peer needs `asn`, and either `address` or `interface`.
+    """
 
     name: str = ""
-    """The peer's name in the status and in the `peers` of an address; default: its address, or its interface."""
+    """The name of the peer in the status, and in the option `peers` of a virtual IP. The default is the peer's
+    `address`, or its `interface` if it has no address.
+    """
     address: IPAddress | None = None
-    """The router's address. Without one the BGP session is unnumbered: the router is the neighbour on `interface`."""
+    """The IP address of the router. A link-local address also needs `interface`. Without an address the BGP session is
+    unnumbered, and the router is the neighbour on `interface`.
+    """
     interface: str = ""
-    """The interface, or the VRF, through which the router is reached; default: as the routes say."""
+    """The network interface or the VRF through which the node reaches the router. By default the node's routing table
+    decides.
+    """
     asn: int | Literal["internal", "external"] = field(validator=_check_asn)
-    """The router's AS. internal: that of this node. external: whichever it names."""
+    """The router's AS number. `internal` means the same AS as the node. `external` accepts whichever AS the router
+    names.
+    """
     port: Port = field(default=Port(179))
-    """The router's TCP port; with `passive`, this node's."""
+    """The TCP port of the router. With `passive: true`, it is the port on which the node listens."""
     nodes: tuple[NodeName, ...] = ()
-    """The nodes that peer with the router; default: all."""
+    """The names of the nodes that have a session with this router. The default is all nodes."""
     node_selector: Mapping[str, str] = field(factory=dict[str, str])
-    """Only nodes with all these `labels` peer with the router."""
+    """Labels that a node must have to get a session with this router, such as `{rack: r1}`. All of them must be among
+    the announcer's `labels`. By default labels do not matter.
+    """
     local_asn: int | None = field(default=None, validator=_check_asn)
-    """This node's AS towards the router; default: the announcer's `asn`."""
+    """The node's AS number in the session with this router. The default is the announcer's `asn`."""
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
-    """This node's router ID towards the router; default: the announcer's."""
+    """The node's router ID in the session with this router. The default is the announcer's `routerId`."""
     source: IPAddress | None = None
-    """This node's address in the BGP session; default: the one that the kernel chooses."""
+    """The node's own IP address in the session with this router. By default the kernel chooses it."""
     families: tuple[Family, ...] = ()
-    """The families of routes that the router gets; default: that of its address, and both if it is unnumbered."""
+    """The address families whose routes the router gets. The default is the family of the peer's `address`, or both
+    families for an unnumbered session.
+    """
     next_hops: tuple[IPAddress, ...] = ()
-    """The next hop of routes, one for each family. Default: the source, and for the other family an address of the
-    source's interface. IPv4 routes get the IPv6 next hop where that interface has no IPv4 address (RFC 8950)."""
+    """The next hop to put into the routes, with at most one address for each family. By default the next hop is the
+    node's address in the session. For the other family, it is an address of the same interface. If that interface has
+    no IPv4 address, IPv4 routes get the IPv6 next hop (RFC 8950).
+    """
     password: Secret = field(default="", repr=False)
-    """The password of TCP MD5 (RFC 2385), at most 80 bytes."""
+    """The password that protects the session with TCP MD5 (RFC 2385), at most 80 bytes. By default the session has no
+    password.
+    """
     password_file: Path | None = None
-    """A file with that password. A change takes effect within seconds."""
+    """A file that contains the TCP MD5 password. Use it instead of `password`. A change to the file takes effect within
+    seconds. kubevip refuses the configuration if the file is missing.
+    """
     multihop: int | None = None
-    """How many hops away the router may be; default: one, and any number within one AS."""
+    """How many hops away the router may be, from 1 to 255. By default a router in another AS must be directly
+    connected, and a router in the node's own AS may be any number of hops away. An unnumbered or link-local peer cannot
+    have this key.
+    """
     ttl_security: bool = False
-    """Whether packets leave with a TTL of 255, and must come from within `multihop` hops, or one (RFC 5082)."""
+    """If true, the node sends its packets with a TTL of 255, and accepts only packets from at most `multihop` hops away
+    (RFC 5082). Without `multihop`, the limit is one hop. Turn TTL security on at the router as well.
+    """
     hold_time: Duration = field(default=Duration(30.0))
-    """The silence after which the BGP session ends, in whole seconds; keepalives take a third of it."""
+    """How long the node and the router wait for a message from each other before they end the session, in whole seconds
+    from `3s` to `65535s`. Keepalives are sent at a third of this time.
+    """
     passive: bool = False
-    """Whether the router connects, and this node listens."""
+    """If true, the node listens on `port` and waits for the router to connect. An unnumbered or link-local peer cannot
+    be passive.
+    """
     graceful_restart: Duration | None = None
-    """How long the router keeps the routes after a crash, and those of anycast after a stop, too (RFC 4724)."""
+    """Turns on graceful restart (RFC 4724), and sets how long the router keeps the node's routes after kubevip has
+    crashed, from `1s` to `4095s`. With the election `anycast`, the router also keeps the routes after kubevip has been
+    stopped. By default graceful restart is off.
+    """
     bfd: BfdConfig | None = None
-    """BFD; `{}` is 100 ms x 3. Default: none."""
+    """Turns on BFD for this peer, so that a broken path is noticed quickly. `bfd: {}` uses the defaults. Without this
+    key BFD is off.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.address is None and not self.interface:
@@ -221,20 +267,37 @@ class PeerConfig:
 
 @frozen(kw_only=True)
 class BgpConfig:
-    """The announcer "bgp": routes to the virtual IPs, sent to routers."""
+    """The announcer `bgp` advertises routes to the virtual IPs of this node to BGP routers.
+
+    Use it as in `announce: [address, bgp]`. Unlike ARP, BGP does not need the nodes to share a network segment.
+    """
 
     asn: int | None = field(default=None, validator=_check_asn)
-    """The AS of the nodes. If all share one AS, routers compare MEDs, and so prefer the new holder after a failover."""
+    """The AS number of the nodes, from 1 to 4294967295, except the reserved number 23456. It is required unless every
+    peer has a `localAsn`. If all nodes share one AS, routers compare the MEDs of their routes, and therefore prefer the
+    new holder after a failover.
+    """
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
-    """Default: the source address of an IPv4 BGP session; for IPv6, a number made from the node's name."""
+    """The BGP router ID of the node, written as an IPv4 address. For a session over IPv4, the default is the node's
+    address in that session. For a session over IPv6, the default is a number derived from the node's name.
+    """
     peers: tuple[PeerConfig, ...] = ()
-    """The routers. A change touches only the BGP sessions that differ."""
+    """The routers to have BGP sessions with, at most 64 for one node. An edit of the list affects only the sessions of
+    the peers that changed.
+    """
     labels: Mapping[str, str] = field(factory=dict[str, str])
-    """This node's labels, for `nodeSelector`. The source `k8s` fills them in."""
+    """The labels of this node, which the `nodeSelector` of each peer is compared with. If you configure BGP in
+    `sources.k8s.bgp`, that source fills in the labels of the Kubernetes Node.
+    """
     communities: tuple[str, ...] = field(default=(), validator=_check_communities)
-    """Communities of all routes."""
+    """Up to 64 BGP communities to attach to all routes. Write a standard community as `"65000:100"`, and a large
+    community as `"65000:1:2"`. You can also use the names `no-export`, `no-advertise`, `no-export-subconfed`,
+    `blackhole` and `graceful-shutdown`.
+    """
     watchdog: Duration = field(default=Duration(1.0))
-    """How long ExaBGP or its worker may hang before both are killed, which ends their routes."""
+    """How long the BGP speaker (ExaBGP) or kubevip's worker process for it may hang, from `500ms` to `10m`. After this
+    time both are killed, which ends their sessions and routes.
+    """
 
     def __attrs_post_init__(self) -> None:
         _check_range("watchdog", self.watchdog, 0.5, 600, " s")
@@ -278,20 +341,32 @@ class BgpConfig:
 
 @frozen(kw_only=True)
 class Advertisement:
-    """One route to a virtual IP."""
+    """A further BGP route to a virtual IP, with its own attributes and peers."""
 
     communities: tuple[str, ...] = field(default=(), validator=_check_communities)
-    """Communities beside the announcer's: "65000:100", large ones as "65000:1:2", or a name such as no-export."""
+    """Up to 64 BGP communities for this route, in addition to the announcer's `communities`. Write a standard community
+    as `"65000:100"`, and a large community as `"65000:1:2"`. You can also use the names `no-export`, `no-advertise`,
+    `no-export-subconfed`, `blackhole` and `graceful-shutdown`.
+    """
     local_preference: int | None = None
-    """The route's LOCAL_PREF, which only peers in the same AS get; default 100."""
+    """The local preference of the route, from 0 to 4294967295. Only peers in the node's own AS receive it. The default
+    is 100.
+    """
     med: int | None = None
-    """The route's MED; the lowest wins. Default: none with anycast, otherwise lower than the previous holder's."""
+    """The MED (multi-exit discriminator) of the route, from 0 to 1073741823. The router that receives the routes
+    prefers the lowest MED, and the choice affects only that router. By default a new holder sends a lower MED than the
+    previous holder, and a node of the election `anycast` sends none.
+    """
     prepend: int = 0
-    """How many extra times the node's AS appears in the AS path. Routers of other ASes prefer the shortest path."""
+    """How many extra times the node's AS appears in the AS path, from 0 to 10. Routers in all other ASes prefer the
+    shortest path, so a higher number makes the route less attractive.
+    """
     peers: tuple[str, ...] = ()
-    """The names of the peers that get the route; default: all."""
+    """The names of the peers that get the route. The default is all peers."""
     aggregation_length: int | None = None
-    """The length of the prefix; default: the address alone. All addresses of an aggregate must be in one group."""
+    """The prefix length to advertise, such as 24 for the whole /24 network that contains the virtual IP. All virtual
+    IPs within that prefix must be in one group. By default the route covers only the virtual IP (/32 or /128).
+    """
 
     def __attrs_post_init__(self) -> None:
         _check_range("localPreference", self.local_preference, 0, _LARGEST)
@@ -302,30 +377,50 @@ class Advertisement:
 
 @frozen(kw_only=True)
 class BgpOptions(Advertisement):
-    """The routes to one virtual IP: `announce: [address, {bgp: {...}}]`."""
+    """These options set the attributes of the BGP route to one virtual IP.
+
+    Write them in the virtual IP's `announce`, as in `announce: [address, {bgp: {communities: ["65000:100"]}}]`.
+    """
 
     also: tuple[Advertisement, ...] = ()
-    """Further routes, such as an aggregate for other peers. Routes to one prefix and peer join their communities."""
+    """Further routes to this virtual IP, such as an aggregate for other peers. Each entry takes the same keys as the
+    first route, except `also` and `lastChoice`. If several routes have the same prefix and peer, their communities are
+    combined.
+    """
     last_choice: bool = False
-    """Whether the routes are demoted like those of an unfit node, so that clients come only if no other site is up."""
+    """If true, the node advertises the routes with the worst preference, as an unfit node does. Clients then come here
+    only if no other site advertises the address.
+    """
 
 
 @frozen(kw_only=True)
 class RouteConfig:
-    """The announcer "route": routes to the virtual IPs in a table of the kernel, for the node's routing daemon."""
+    """The announcer `route` writes a route for each virtual IP of this node into a kernel routing table.
+
+    Use it when a routing daemon on the node, such as BIRD or FRR, should advertise the addresses:
+    `announce: [address, route]`.
+    """
 
     table: int = 198
-    """The number of the table."""
+    """The number of the routing table that gets the routes, from 1 to 4294967295."""
     protocol: int = 248
-    """The number that marks the origin of the routes."""
+    """The routing protocol number that marks the routes as kubevip's, from 5 to 255."""
     route_type: RouteType = RouteType.UNICAST
-    """The type of the routes; unicast ones lead to the address's interface."""
+    """The type of the routes, as in `ip route`. A `unicast` route points to the virtual IP's `interface`, or else to
+    `lo`.
+    """
     metric: int | None = None
-    """Distinguishes these routes from those of other programs and instances; default: made from the instance's name."""
+    """The metric of the routes, from 1 to 4294967295. kubevip uses it to tell its own routes from those of other
+    programs and other kubevip instances. The default is derived from the name of the instance.
+    """
     clean: bool = False
-    """Whether a start deletes all routes with this table and protocol, such as those that kube-vip left."""
+    """If true, kubevip deletes all routes with this `table` and `protocol` when it starts, such as routes that kube-vip
+    left behind.
+    """
     watchdog: Duration = field(default=Duration(1.0))
-    """How long the worker may hang before it is killed, and its routes are deleted."""
+    """How long the worker process that maintains the routes may hang, from `500ms` to `10m`. After this time the worker
+    is killed, and its routes are deleted.
+    """
 
     def __attrs_post_init__(self) -> None:
         _check_range("table", self.table, 1, _LARGEST)
@@ -336,15 +431,22 @@ class RouteConfig:
 
 @frozen(kw_only=True)
 class AnycastConfig:
-    """The election "anycast": every fit node holds the addresses, and routers spread the clients."""
+    """With the election `anycast`, all nodes hold the virtual IPs at once, and routers spread the clients over them.
+
+    Use it with the announcer `bgp` or `route`.
+    """
 
     when_unfit: WhenUnfit = WhenUnfit.DEMOTE
-    """demote: the routes stay with the worst preference, so a check that fails on all nodes causes no outage. withdraw:
-    the routes are withdrawn, so that another site can take over."""
+    """What happens to the routes of a node that cannot serve clients. With `demote`, the routes stay but get the worst
+    preference, so a check that fails on all nodes causes no outage. With `withdraw`, the routes are withdrawn, so that
+    another site can take over.
+    """
     linger: Duration = field(default=Duration(1.0))
-    """How long a node that is drained goes on answering while the routers follow; at a stop, 1 s at most."""
+    """How long a drained node keeps answering clients while the routers switch to other nodes, from `0s` to `10m`. When
+    kubevip stops, it waits for at most 1 second.
+    """
     lease: Duration = field(default=Duration(1.0))
-    """How long the routes and addresses stay if the control process hangs."""
+    """How long the routes and addresses of a node stay if kubevip's control process hangs, from `200ms` to `10m`."""
 
     def __attrs_post_init__(self) -> None:
         _check_range("linger", self.linger, 0, 600, " s")

@@ -14,32 +14,42 @@ _LOOPBACK = IPv4Address("127.0.0.1")
 
 @frozen(kw_only=True)
 class TcpConfig:
-    """A port has to accept a connection."""
+    """The check `tcp` passes while a service on this node accepts TCP connections."""
 
     port: Port
-    """The port of the service."""
+    """The TCP port that has to accept a connection."""
     address: IPAddress = _LOOPBACK
-    """Where the service of this node listens. Never the virtual IP: there the holder answers for every node."""
+    """The address at which the service listens on this node. Never use the virtual IP, because every node would then
+    test the holder's service instead of its own.
+    """
 
 
 @frozen(kw_only=True)
 class HttpConfig:
-    """A GET request has to get a good status."""
+    """The check `http` passes while a web server on this node answers a GET request with a good status."""
 
     port: Port | None = None
-    """None: 80, or 443 with `tls`."""
+    """The port of the web server. The default is 80, or 443 with `tls: true`."""
     address: IPAddress = _LOOPBACK
-    """As in `TcpConfig`."""
+    """The address at which the web server listens on this node. Never use the virtual IP, because every node would then
+    test the holder's server instead of its own.
+    """
     path: str = "/"
-    """The path that is requested, with its query if it has one."""
+    """The path that the check requests. It may include a query."""
     host: str = ""
-    """The header `Host`, and the name in the TLS handshake; empty: the address."""
+    """The `Host` header of the request, and the server name in the TLS handshake. The default is the value of
+    `address`.
+    """
     status: int | None = None
-    """The status of a good answer; None: any from 200 to 399."""
+    """The HTTP status that the response must have, from 200 to 599. By default any status from 200 to 399 passes. The
+    check does not follow redirects.
+    """
     tls: bool = False
-    """Whether to use HTTPS."""
+    """If true, the check uses HTTPS."""
     ca_file: CaFile | None = None
-    """The authorities (PEM) that must have signed the certificate; None: any certificate will do."""
+    """A PEM file with the CAs that may sign the server's certificate. It needs `tls: true`. Without this key the check
+    accepts any certificate.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not self.path.startswith("/") or not _is_one_word(self.path):
@@ -59,16 +69,24 @@ class HttpConfig:
 
 @frozen(kw_only=True)
 class ProcessConfig:
-    """A process has to run."""
+    """The check `process` passes while a process is running on this node.
+
+    Identify the process by either `name` or `pidFile`. In a container, kubevip has to see the processes of the host
+    (`hostPID: true` in a Pod).
+
+    This check only tests that the process exists. A hung or suspended process passes, so add a `tcp` or `http` check.
+    """
 
     name: str = ""
-    """The process's name as `ps -e` shows it. The kernel keeps the first 15 bytes, and only those are compared."""
+    """The name of the process as `ps -e` shows it, without a directory. The check passes while any process has this
+    name. Only the first 15 bytes are compared, because the kernel keeps no more.
+    """
     pid_file: Path | None = None
-    """A file whose first line is its process id."""
+    """A file whose first line is the process ID. Use it instead of `name`. kubevip needs permission to read the file.
+    """
     immediate: bool = True
-    """Whether the process's end makes the node unfit at once.
-
-    Otherwise `fall` applies, which leaves time for a restart.
+    """If true, the node becomes unfit as soon as the process exits, so even a restart of the service causes a failover.
+    If false, the node becomes unfit only after `fall` failed checks, which leaves time for a restart.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -154,7 +154,10 @@ def kubevip_commands() -> Iterable[Command]:
 
 @frozen(kw_only=True)
 class HistoryConfig:
-    """The history has nothing to configure."""
+    """The observer `history` records the last failovers, changes and commands in the node's state directory.
+
+    It is always on, so it needs no entry in the configuration. `kubevip history` prints the records.
+    """
 
 
 def _open_history(config: HistoryConfig, host: Host) -> AbstractAsyncContextManager[Observer]:

@@ -12,27 +12,37 @@ from kubevip import CaFile, CertificateSource, ClientCertificateFile, IPAddress,
 
 @frozen(kw_only=True)
 class ApiServerConfig:
-    """The check "apiserver": whether the API server of this very node is ready."""
+    """The check `apiserver` passes while the Kubernetes API server on this node is ready.
+
+    Use it for the virtual IP of a control plane, so that the address leaves a node whose API server has failed.
+    """
 
     address: IPAddress = field(factory=lambda: ip_address("127.0.0.1"))
-    """The API server's address on this node. Never the virtual IP, which may lead to another node."""
+    """The address at which this node's own API server listens. The default is `127.0.0.1`. Never use the virtual IP,
+    because the check would then test the holder's API server instead of this node's.
+    """
     port: Port = field(default=Port(6443))
-    """The API server's port: `--secure-port`."""
+    """The port of the API server, as set by its option `--secure-port`."""
     path: str = "/readyz"
-    """The path to ask. `/readyz` fails while etcd does not answer and from the moment of a graceful stop on."""
+    """The path that the check requests. `/readyz` fails while etcd does not respond, and as soon as the API server
+    begins a graceful shutdown.
+    """
     server_name: str = "kubernetes"
-    """The name that the server's certificate has to bear; every installer's certificate has this default."""
+    """The name that the API server's certificate must contain. The certificates of the usual installers all contain
+    `kubernetes`.
+    """
     ca_file: CaFile | None = None
-    """The CA of the server's certificate.
-
-    Default: that of kubeadm, k3s, rke2 or k0s, or else that of the Pod's service account,
-    with its token. A file that is not there yet is awaited, one that was renewed is read again; the node is unfit
-    meanwhile."""
+    """A PEM file with the CA that signed the API server's certificate. By default the check uses the CA file of
+    kubeadm, k3s, rke2 or k0s, or else the CA and the token of the Pod's service account. If the file does not exist
+    yet, the node is unfit until it appears. kubevip reads the file again after it has been renewed.
+    """
     cert_file: ClientCertificateFile | None = None
-    """A client certificate, where anonymous requests are refused. Default: none for kubeadm; for k3s, rke2 and k0s that
-    of the administrator, or else that of `kubevip client-certificate`."""
+    """A client certificate, for an API server that refuses anonymous requests. It needs `keyFile` and `caFile`. With
+    kubeadm, the check uses no client certificate by default. With k3s, rke2 and k0s, it uses the administrator's
+    certificate, or else the one that `kubevip client-certificate` made for the Pod.
+    """
     key_file: Path | None = None
-    """The key of the client certificate; both or none."""
+    """The private key of the client certificate in `certFile`. Set both keys or neither."""
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.

@@ -32,29 +32,41 @@ def _check_prefix(_: object, __: object, value: str) -> None:
 
 @frozen(kw_only=True)
 class EtcdConfig:
-    """An etcd that elects the holder of each group.
+    """The election `etcd` uses an etcd cluster to choose the holder of each group.
 
-    Nodes that name the same cluster and prefix elect one of themselves.
+    It needs etcd 3.4 or later, which may run on the nodes or on other machines. All nodes that use the same etcd
+    cluster and the same `prefix` take part. kubevip reads the certificate and password files again for every new
+    connection.
     """
 
     endpoints: tuple[str, ...] | str = field(validator=_check_endpoints)
-    """URLs of the members of the cluster, https://192.168.0.81:2379; one may stand without a list. The first that works
-    is used, so put the nearest one first. Never the virtual IP that this election is about."""
+    """The URLs of the etcd members, such as `https://192.168.0.81:2379`. Give a list, or a single URL. Either all URLs
+    use `https`, or none does. kubevip uses the first endpoint as long as it responds, and then the next, so put the
+    nearest one first. Never use a virtual IP that depends on this election.
+    """
     ca_file: CaFile | None = None
-    """The authority that signed the certificates of the endpoints; default: those of the machine."""
+    """A PEM file with the CA that signed the certificates of the `https` endpoints. The default is the CAs that this
+    machine trusts.
+    """
     cert_file: ClientCertificateFile | None = None
-    """This node's certificate, where etcd asks clients for one."""
+    """This node's client certificate, if etcd asks for one. It needs `keyFile`."""
     key_file: Path | None = None
-    """The private key of `cert_file`."""
+    """The private key of the client certificate in `certFile`."""
     username: str | None = None
-    """This node's user name, where etcd asks for users. It has to read and write all keys below `prefix`."""
+    """The etcd user that this node logs in as, if etcd has authentication turned on. The user needs permission to read
+    and write all keys below `prefix`. It needs `passwordFile`.
+    """
     password_file: Path | None = None
-    """A file whose first line is the user's password."""
+    """A file whose first line is the password of the etcd user in `username`."""
     ttl: Duration = field(default=Duration(5.0), validator=_check_ttl)
-    """How long a lost node blocks its successor, in whole seconds. At least four times the election timeout of etcd,
-    which is 1 s by default, or the address may go when etcd loses its own leader."""
+    """How long the other nodes wait before they replace a lost holder, in whole seconds. Use at least four times etcd's
+    election timeout, which is 1 second by default. With less, the virtual IP may go down when etcd elects a new leader
+    of its own. kubevip refuses a TTL that etcd does not grant.
+    """
     prefix: str = field(default="/kubevip", validator=_check_prefix)
-    """The prefix of all keys; `etcdctl elect PREFIX/GROUP` shows who holds a group, and takes part."""
+    """The prefix of all keys that kubevip writes to etcd. It begins with a slash, and does not end with one.
+    Installations that share an etcd cluster each need their own prefix.
+    """
 
     def __attrs_post_init__(self) -> None:
         if (self.cert_file is None) != (self.key_file is None):

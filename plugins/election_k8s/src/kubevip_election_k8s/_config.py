@@ -28,33 +28,57 @@ def _check_lease(_: object, __: object, value: str) -> None:
 
 @frozen(kw_only=True)
 class LeaseConfig(ApiOptions):
-    """A Lease of Kubernetes that elects the holder. Nodes that name the same Lease elect one of themselves."""
+    """The election `k8s` uses a Kubernetes Lease to choose the holder.
+
+    All nodes that name the same Lease take part. By default the node that holds the Lease holds every group of this
+    election.
+
+    If the holder is lost, another node takes over after at most `leaseDuration` plus `retryPeriod`. If kubevip on the
+    holder is stopped, another node takes over at once.
+    """
 
     lease: str = field(default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease)
-    """NAMESPACE/NAME of the Lease. Other programs that elect on it, such as those with client-go, take part."""
+    """The Lease, as `NAMESPACE/NAME`. Each election needs its own Lease: kubevip refuses two elections in one process
+    that name the same Lease, including the election that `sources.k8s` makes for itself. Other programs, such as those
+    that use client-go, may compete for the same Lease. kube-vip uses the names `plndr-cp-lock`, `plndr-svcs-lock` and
+    `plunder-lock`.
+    """
     scope: Scope = Scope.LEASE
-    """lease: one holder for all groups of this election, so a thousand groups cost one renewal. service: each group
-    elects on a Lease of its own, named after this one and the group; groups spread, and each costs a renewal.
-    named: the source `k8s` names the Leases of each group, with `leasePerService`."""
+    """Which groups share a Lease. With `lease`, all groups share one Lease, so they have one holder and need only one
+    renewal. With `service`, each group has its own Lease, named after `lease` and the group. The groups then spread
+    over the nodes, and each needs its own renewals. With `named`, `sources.k8s` names the Leases of each group, which
+    `leasePerService` needs.
+    """
     leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
-    """With scope named: the Leases of each group that names none. Its holder needs all of them."""
+    """With `scope: named`: the Leases, each as `NAMESPACE/NAME`, for every group whose source names no Leases. A node
+    has to hold all of these Leases to hold such a group.
+    """
     namespace: str | None = None
-    """With scope named: the only namespace whose Leases are watched; default: all."""
+    """With `scope: named`: the only namespace in which kubevip watches Leases. The default is all namespaces."""
     may_patch: bool = True
-    """Whether the credentials may patch Leases. If not, the keeper releases the Leases of a crashed process with
-    updates, and other nodes do not learn of drained backends."""
+    """Set this to false if kubevip has permission to update Leases, but not to patch them. Other nodes then do not
+    learn which backends were drained on this node.
+    """
     lease_duration: Duration = field(default=Duration(5.0))
-    """How long other nodes wait after the last renewal that they saw, in whole seconds. kube-vip's default: 15 s."""
+    """How long the other nodes wait after the last renewal that they saw, before they take the Lease. Give whole
+    seconds. kube-vip's default is `15s`.
+    """
     renew_deadline: Duration = field(default=Duration(3.0))
-    """How long the holder keeps the addresses after it sent its last renewal. Leave enough time before leaseDuration to
-    withdraw them. When the API server fails, that renewal may already be retryPeriod old. kube-vip's default: 10 s."""
+    """How long the holder keeps its addresses after it sent its last successful renewal. It must be shorter than
+    `leaseDuration`, because the holder needs the difference to withdraw the addresses. When the API server fails, the
+    last renewal may already be `retryPeriod` old, so with the defaults the holder survives an API outage of 1.8
+    seconds. kube-vip's default is `10s`.
+    """
     retry_period: Duration = field(default=Duration(1.0))
-    """How often the holder renews; at most renewDeadline / 1.2. kube-vip's default: 2 s."""
+    """How often the holder renews the Lease. It must be less than `renewDeadline` divided by 1.2. kube-vip's default is
+    `2s`.
+    """
     control_plane: bool = False
-    """Whether this is a control-plane node. kubevip then connects to the local API server, at https://127.0.0.1:6443
-    under the name kubernetes, whatever the kubeconfig says. Without `kubeconfig` it logs in as the service account or,
-    as soon as the file exists, with kubeadm's admin.conf (super-admin.conf while admin.conf is refused), or the
-    kubeconfig of k3s or rke2."""
+    """Set this to true on a control-plane node. kubevip then connects to the node's own API server at
+    `https://127.0.0.1:6443`, with the server name `kubernetes`, whatever the kubeconfig says. Without `kubeconfig`,
+    kubevip logs in as the service account of its Pod. If there is none, it waits for kubeadm's `admin.conf`, or for the
+    kubeconfig of k3s or rke2. While the API server refuses `admin.conf`, kubevip uses `super-admin.conf`.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not float(self.lease_duration).is_integer():

@@ -20,14 +20,18 @@ PASSWORD_BYTES = 8  # RFC 3768 5.3.10
 
 @frozen(kw_only=True)
 class MemberConfig:
-    """A machine that takes part."""
+    """A member is a machine that takes part in the VRRP election."""
 
     name: MemberName
-    """Its node name: the host name, with or without the domain."""
+    """The node name of the machine: its host name, with or without the domain."""
     priority: int | None = None
-    """1-255; the highest holds. None: the election's `priority`."""
+    """The VRRP priority of the machine, from 1 to 255. The machine with the highest priority is chosen as the holder.
+    The default is the election's `priority`, raised according to the machine's position in the group's `prefer`.
+    """
     address: IPAddress | None = None
-    """The source of its advertisements. Needed for `unicast`; a machine also knows itself by it."""
+    """The machine's own IP address, from which it sends its advertisements. A machine also uses this address to find
+    its own entry in `members`. Give an address for all members or for none. `unicast` needs the addresses.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.priority is not None:
@@ -40,19 +44,31 @@ class MemberConfig:
 
 @frozen(kw_only=True)
 class RouterConfig:
-    """A virtual router: one ID on one segment. Routers of one group change their state together."""
+    """A virtual router is one VRRP ID on one network segment.
+
+    The routers of one group change their state together, like a sync group in keepalived.
+    """
 
     id: int
-    """1-255; keepalived's `virtual_router_id`."""
+    """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
+    segment may use it.
+    """
     interface: str = "auto"
-    """The interface for advertisements; `auto`: that of the first listed address."""
+    """The network interface on which this router sends and receives advertisements. `auto` chooses the interface of the
+    first address that the advertisements list.
+    """
     group: GroupName = ""
-    """The group that it elects for; empty: the election's only group."""
+    """The name of the group whose holder this router elects. You can leave this key out if the election has only one
+    group. Name the group for all routers or for none.
+    """
     addresses: tuple[IPAddress, ...] = ()
-    """The addresses that advertisements list. Empty: those of the group, and of several routers those on its
-    interface."""
+    """The addresses that this router's advertisements list, at most 255. They must be all IPv4 or all IPv6. By default
+    they are the group's addresses; if the group has several routers, each lists the addresses on its own interface.
+    """
     peers: tuple[IPAddress, ...] = ()
-    """Send unicast to these addresses. The list may have this machine's own, which is then the source."""
+    """Makes this router send its advertisements by unicast to these addresses, instead of by multicast. The list may
+    include this machine's own address, which then becomes the source address.
+    """
 
     def __attrs_post_init__(self) -> None:
         _check_byte("id", self.id)
@@ -64,43 +80,90 @@ class RouterConfig:
 
 @frozen(kw_only=True)
 class VrrpConfig:
-    """`elections: {vrrp: {id: 51, members: [{name: lb1, priority: 150}, {name: lb2}]}}`."""
+    """The election `vrrp` uses the VRRP protocol, which needs only two machines and can run together with keepalived.
+
+    VRRP has no quorum, so a network partition can cause a split brain, in which two nodes hold the same address.
+
+    An example is `vrrp: {id: 51, members: [{name: lb1, priority: 150}, {name: lb2}]}`. One ID elects the holder of one
+    group. For several groups or network segments, use `routers`.
+
+    An edit of priorities or weights takes effect without downtime, and an edit of `startupDelay` takes effect at the
+    next start. Any other edit restarts the election.
+    """
 
     id: int | None = None
-    """The ID of the only router, which no other cluster of the segment may use."""
+    """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
+    network segment may use it. It is required unless you use `routers`.
+    """
     interface: str = "auto"
-    """As in `routers`, for the only router."""
+    """The network interface on which the node sends and receives advertisements. `auto` chooses the interface of the
+    virtual IPs.
+    """
     addresses: tuple[IPAddress, ...] = ()
-    """As in `routers`, for the only router."""
+    """The addresses that the advertisements list. A keepalived peer must list the same addresses. By default kubevip
+    lists the group's IPv4 addresses, or its IPv6 addresses if it has no IPv4 address. It lists at most 255 IPv4
+    addresses or 90 IPv6 addresses.
+    """
     peers: tuple[IPAddress, ...] = ()
-    """As in `routers`, for the only router."""
+    """Makes the node send its advertisements by unicast to these addresses, instead of by multicast or to the
+    `members`. The list may include this machine's own address, so that all machines can use the same list.
+    """
     routers: tuple[RouterConfig, ...] = ()
-    """Several routers. Use this instead of the four keys above."""
+    """Several virtual routers, for several groups or network segments. Each entry has its own `id`, `interface`,
+    `addresses` and `peers`, so you cannot also set these four keys beside `routers`.
+    """
     members: tuple[MemberConfig, ...] = ()
-    """The machines, so that one file serves all of them."""
+    """The machines that take part, so that one configuration file can give each its own priority. There may be more
+    than two. The list is optional.
+    """
     priority: int = 100
-    """The priority of a machine for which `members` names none."""
+    """The VRRP priority of every machine that has no priority in `members`, from 1 to 255."""
     weight: int = 0
-    """keepalived's arithmetic: added to the priority while the group's checks pass, or if negative while one fails.
-    0: a failed check gives the group to any fit node, as all other faults do. A check may have a weight of its own."""
+    """Makes the group's health checks change the node's priority, like `weight` in keepalived. The range is -253 to
+    253. A positive weight is added while all checks pass, and a negative weight lowers the priority while a check
+    fails. A failed check then moves the group only if another node has a higher priority and preempts (see the group's
+    `failBack`). Other faults still move the group to any fit node, and with a weight of 0 a failed check does too. A
+    priority of 255 is never changed by a weight.
+    """
     unicast: bool = False
-    """Send to the addresses of `members`, not by multicast."""
+    """If true, the node sends its advertisements by unicast to the addresses in `members`, instead of by multicast. It
+    needs at least two members, each with an `address`.
+    """
     version: int = 3
-    """2 or 3. keepalived speaks 2 over IPv4 by default. Of several routers, those of IPv6 always speak 3."""
+    """The VRRP version, 2 or 3. keepalived uses version 2 for IPv4 by default. IPv6 needs version 3, so in a list of
+    `routers` the IPv6 routers always use version 3.
+    """
     interval: Duration | None = None
-    """Between advertisements; a lost holder is replaced after three to four. None: 100 ms, or 1 s with version 2."""
+    """The time between advertisements. A lost holder is replaced after three to four intervals. Version 3 takes steps
+    of 10 ms up to `40.95s`, and its default is `100ms`. Version 2 takes whole seconds up to `255s`, needs the same
+    value on all machines, and its default is `1s`. With an interval of 200 ms or less, kubevip uses real-time
+    scheduling if it has permission.
+    """
     password: Secret = field(default="", repr=False)
-    """Version 2: keepalived's `auth_pass`. Every advertisement shows it, so it only keeps clusters apart."""
+    """The password for VRRP version 2, which keepalived calls `auth_pass`. Only the first 8 bytes are used. It gives no
+    security, because every advertisement contains it in plain text. By default there is no password.
+    """
     password_file: Path | None = None
-    """A file whose first line is that password."""
+    """A file whose first line is the password for VRRP version 2. Use it instead of `password`."""
     checksum: Checksum = "keepalived"
-    """Version 3 over IPv4: the kind that is sent. All kinds are accepted."""
+    """How the node computes the checksum of its advertisements, for version 3 over IPv4. Use `rfc9568` with hardware
+    routers, and with a keepalived that has `v3_checksum_as_v2`. Use `keepalived-1.3` with a keepalived that has
+    `old_unicast_checksum`. The node always accepts all three variants.
+    """
     gateway: IPv4Address | Literal["auto"] | None = None
-    """A node is unfit while this neighbour answers no ARP; `auto`: the gateway of the default route."""
+    """The IPv4 address of a neighbour that the node must be able to reach, or `auto` for the gateway of the default
+    route. The node becomes unfit when this neighbour has not answered ARP for 3 seconds. This moves the virtual IP away
+    from a node that is cut off from the network, but it does not prevent a split brain. By default no neighbour is
+    tested.
+    """
     startup_delay: Duration = field(default=Duration(0.0))
-    """How long after its start kubevip only listens: for links that lose packets for a while after a boot."""
+    """How long the node only listens after kubevip starts, from `0s` to `1h`. Use it for bonds and switch ports that
+    lose packets for a while after a boot. An edit of the configuration or an upgrade does not repeat the delay.
+    """
     cluster: str = ""
-    """The file's `cluster`. VRRP has no field for it: only `id` keeps clusters apart."""
+    """This key has no effect, because VRRP advertisements carry no cluster name. Only `id` keeps clusters apart. The
+    key is accepted because the top-level `cluster` is copied into every election that lists `members`.
+    """
 
     def __attrs_post_init__(self) -> None:
         self._check_routers()

@@ -37,14 +37,25 @@ def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> N
 
 @frozen(kw_only=True)
 class CheckConfig:
-    """A command has to exit with status 0. Its timeout is that of the health check."""
+    """The check `exec` runs a command on this node, and passes if the command exits with status 0.
+
+    kubevip kills a command that runs longer than the check's `timeout`. Each run first starts a small Python process,
+    so the other types of check cost less CPU time.
+    """
 
     command: Words = field(validator=_check_command)
-    """The program and its arguments."""
+    """The program and its arguments, as a list such as `[pg_isready, -q]`. No shell reads the command; for a pipe,
+    write `[sh, -c, "a | b"]`. If the command fails, kubevip shows the last line of its output as the reason.
+    """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
-    """Further variables. A command inherits none of kubevip's own."""
+    """Environment variables for the command, such as `{PGUSER: postgres}`. The command inherits no variables from
+    kubevip. It gets only these, `PATH`, and some variables that begin with `KUBEVIP_`.
+    """
     privileged: bool = False
-    """Whether the command runs as root's own shell would run it: with capabilities, and outside the unit's sandbox."""
+    """If true, systemd runs the command with root's full permissions, outside the sandbox of kubevip's unit. Without
+    systemd, or with `User=` in the unit, the command gets the daemon's own capabilities instead. If false, the command
+    runs inside the sandbox and without capabilities.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not self.command:
@@ -58,42 +69,69 @@ class CheckConfig:
 
 @frozen(kw_only=True)
 class HookConfig:
-    """Commands that run when a group changes here: first the one for the event, then `command`."""
+    """The observer `exec` runs hooks: commands that start when the state of a group changes on this node.
+
+    Set at least one command. Each command is a list of the program and its arguments, such as
+    `[systemctl, start, dnsmasq]`, and no shell reads it. The commands run one at a time, in the order of the events. A
+    failover never waits for a hook.
+    """
 
     command: Words = field(default=(), validator=_check_command)
-    """Runs for every event."""
+    """A command that runs for every event, after the event's own command such as `onGained`. The variable
+    `KUBEVIP_EVENT` tells it the event. If you set `arguments`, the command runs only when the keepalived state changes.
+    """
     on_started: Words = field(default=(), validator=_check_command)
-    """Runs when a group is first seen, and not held here."""
+    """The command to run when the hook sees a group for the first time, and this node does not hold the group."""
     on_gained: Words = field(default=(), validator=_check_command)
-    """Runs when this node has announced a group."""
+    """The command to run when this node has become the holder of a group, and has announced its addresses."""
     on_lost: Words = field(default=(), validator=_check_command)
-    """Runs when this node has withdrawn a group."""
+    """The command to run when this node has withdrawn the addresses of a group."""
     on_unfit: Words = field(default=(), validator=_check_command)
-    """Runs when this node can hold no address of a group any more."""
+    """The command to run when this node can no longer hold any address of a group, for example because a check fails, a
+    link is down, or the node is drained.
+    """
     on_fit: Words = field(default=(), validator=_check_command)
-    """Runs when this node can hold a group's addresses again."""
+    """The command to run when this node can hold the addresses of a group again."""
     on_stopped: Words = field(default=(), validator=_check_command)
-    """Runs when kubevip stops, or the group has left the configuration."""
+    """The command to run when kubevip stops, or when a group is removed from the configuration."""
     on_master: Words = field(default=(), validator=_check_command)
-    """Runs when keepalived's state would become MASTER: this node holds the group."""
+    """The command to run when this node enters the state that keepalived calls `MASTER`: the node holds the group."""
     on_backup: Words = field(default=(), validator=_check_command)
-    """Runs when that state would become BACKUP: this node could hold the group, and does not."""
+    """The command to run when this node enters the state that keepalived calls `BACKUP`: the node could hold the group,
+    but does not.
+    """
     on_fault: Words = field(default=(), validator=_check_command)
-    """Runs when that state would become FAULT: this node is unfit, and does not hold the group."""
+    """The command to run when this node enters the state that keepalived calls `FAULT`: the node is unfit, and does not
+    hold the group.
+    """
     arguments: Literal["none", "keepalived", "keepalived-group"] = "none"
-    """Call `command` as keepalived calls the `notify` of an instance, or of a sync group."""
+    """Lets you use a `notify` script of keepalived as `command`. With `keepalived`, the script gets the arguments of an
+    instance: `INSTANCE`, the name, the state and the priority. With `keepalived-group`, it gets those of a sync group:
+    `GROUP`, the name, the state and 0. With `none`, kubevip adds no arguments.
+    """
     called_as: str = ""
-    """The name that `command` then gets; empty: that of the group."""
+    """The name that `command` gets as its second argument if you set `arguments`. The default is the name of the group.
+    """
     groups: tuple[GroupName, ...] = ()
-    """The groups of interest; empty: all."""
+    """The names of the groups whose events run the commands. The default is all groups."""
     timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
-    """How long the next command waits for this one."""
+    """How long a command may run before the next command starts, from `100ms` to `1h`. `whenLate` says what happens to
+    a command that runs longer.
+    """
     when_late: Literal["kill", "continue"] = "kill"
-    """After `timeout`, kubevip kills a command, or lets it go on beside the next."""
+    """What happens to a command that is still running after `timeout`. With `kill`, kubevip kills the command and its
+    process group. With `continue`, the command keeps running beside the next one, until 3 seconds after kubevip is
+    stopped at the latest.
+    """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
-    """As in `CheckConfig`."""
+    """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
+    `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
+    """
     privileged: bool = False
-    """As in `CheckConfig`."""
+    """If true, systemd runs the commands with root's full permissions, outside the sandbox of kubevip's unit. Without
+    systemd, or with `User=` in the unit, the commands get the daemon's own capabilities instead. If false, they run
+    inside the sandbox and without capabilities.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not self.commands:
@@ -112,20 +150,39 @@ class HookConfig:
 
 @frozen(kw_only=True)
 class AnnouncerConfig:
-    """Commands that a group waits for."""
+    """The announcer `exec` runs one command before a node takes a group, and another after it gives the group up.
+
+    Use it to start a service or to mount a disk together with the address. Unlike a hook, these commands delay the
+    failover until they have finished. List `exec` first in `announce`, for every virtual IP of the group. Each command
+    runs once for the whole group.
+
+    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads it. This
+    announcer is not storage fencing, because a holder that crashes or freezes cannot run `after` in time.
+    """
 
     before: Words = field(default=(), validator=_check_command)
-    """A command that has to succeed before the announcers that follow this one begin."""
+    """The command that has to succeed before this node announces the group's addresses. If it fails, another node tries
+    to take the group.
+    """
     after: Words = field(default=(), validator=_check_command)
-    """Runs after these announcers have withdrawn or `before` has failed, and at the start to clean up after a crash."""
+    """The command that runs when this node has withdrawn the group's addresses. The next holder waits for it. It also
+    runs after `before` has failed, and once when kubevip starts, so it must be safe to run twice.
+    """
     timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
-    """How long each command may take before it is killed."""
+    """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
     reserve: Duration = field(default=Duration(5.0))
-    """With raft, how long the next holder waits for `after` at most. It waits as long for a machine that is lost."""
+    """With the election `raft`: the longest time that the next holder waits for `after` to finish on the old holder, at
+    most `1m`. When a node is lost, the failover of all groups that it holds also takes this long.
+    """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
-    """As in `CheckConfig`."""
+    """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
+    `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
+    """
     privileged: bool = False
-    """As in `CheckConfig`."""
+    """If true, systemd runs the commands with root's full permissions, outside the sandbox of kubevip's unit. Without
+    systemd, or with `User=` in the unit, the commands get the daemon's own capabilities instead. If false, they run
+    inside the sandbox and without capabilities.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not self.commands:

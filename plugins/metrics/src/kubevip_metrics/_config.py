@@ -11,12 +11,18 @@ from kubevip_observing.options import check_listen, split
 
 @frozen(kw_only=True)
 class MetricsConfig:
-    """Where metrics are served, and under which names."""
+    """The observer `metrics` serves metrics for Prometheus, and health probes, over HTTP."""
 
     listen: str = field(default="127.0.0.1:2112", validator=check_listen)
-    """Address and port. Anybody who reaches them reads all that `kubevip status` shows: nothing asks for a password."""
+    """The address and port to listen on. `[::]:2112` listens on every address of the machine. There is no password and
+    no TLS, so anybody who can connect can read what `kubevip status` shows: the names, addresses and states of nodes,
+    virtual IPs and backends.
+    """
     kube_vip_names: bool = False
-    """Whether metrics are also served under the names of kube-vip, for its dashboards."""
+    """If true, kubevip also serves the metrics that dashboards for kube-vip read: `kube_vip_build_info`,
+    `kube_vip_is_leader` and `kube_vip_leader_election_transitions_total`. Their label `lease_name` contains the name of
+    the group.
+    """
 
     @property
     def address(self) -> IPv4Address | IPv6Address:

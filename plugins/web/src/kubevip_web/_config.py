@@ -12,12 +12,16 @@ from kubevip_observing.options import check_listen, split
 
 @frozen(kw_only=True)
 class WebConfig:
-    """Where the page is, and who may see it."""
+    """The observer `web` serves a status page that you can open in a browser."""
 
     listen: str = field(default="127.0.0.1:2113", validator=check_listen)
-    """Address and port; another address than a loopback one needs `token_file`."""
+    """The address and port to listen on. `0.0.0.0:2113` listens on every IPv4 address of the machine, and `[::]:2113`
+    on the IPv6 addresses as well. Any address other than a loopback address needs `tokenFile`.
+    """
     token_file: Path | None = None
-    """A file whose first line is the token that people sign in with, 16 characters or more."""
+    """A file whose first line is the token with which people sign in to the page. The token must have at least 16
+    characters. Without this key the page asks for no token, which is allowed only if `listen` is a loopback address.
+    """
 
     def __attrs_post_init__(self) -> None:
         """Refuse a page that any machine could read without a token."""

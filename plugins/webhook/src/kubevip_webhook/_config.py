@@ -28,20 +28,32 @@ def _check_url(_: object, __: object, url: str) -> None:
 
 @frozen(kw_only=True)
 class WebhookConfig:
-    """Where changes of groups are posted, and which."""
+    """The observer `webhook` posts a JSON message to a URL when the state of a group changes on this node.
+
+    Use it to report failovers to a chat such as Slack or Mattermost, or to a service of your own.
+    """
 
     url: Secret = field(validator=_check_url, repr=False)
-    """Where to post. Its path may be a secret, so no message shows it."""
+    """The URL to post to. It begins with `http://` or `https://`, and cannot contain a user or a password. kubevip's
+    messages show only the host, because the path of a webhook is often a secret.
+    """
     events: tuple[_EventName, ...] = ("gained", "lost", "unfit", "fit")
-    """The events that are posted."""
+    """The events to post. `gained` and `lost` mean that this node has taken or given up a group. `unfit` and `fit` mean
+    that the node has become unable or able to hold the group. `started` means that the webhook first sees a group that
+    this node does not hold. `stopped` means that kubevip stops, or that the group was removed.
+    """
     groups: tuple[GroupName, ...] = ()
-    """The groups of interest; empty: all."""
+    """The names of the groups whose events are posted. The default is all groups."""
     token_file: Path | None = None
-    """A file whose first line is sent as `Authorization: Bearer ...`. It is read for each request."""
+    """A file whose first line kubevip sends in the header `Authorization: Bearer ...`. kubevip reads the file again for
+    each request. By default it sends no token.
+    """
     ca_file: CaFile | None = None
-    """The authorities (PEM) that must have signed the server's certificate; None: the machine's own."""
+    """A PEM file with the CAs that may sign the certificate of an `https` server. The default is the CAs that this
+    machine trusts.
+    """
     timeout: Duration = field(default=Duration(5.0))
-    """How long one attempt may take."""
+    """How long one attempt to post a message may take, from `100ms` to `1m`."""
 
     def __attrs_post_init__(self) -> None:
         if not 0.1 <= self.timeout <= 60:

@@ -38,14 +38,39 @@ _NONE: Sections = MappingProxyType({})
 
 @frozen(kw_only=True)
 class NativeGroup:
-    """An entry of `groups`; no election: the only one that is configured."""
+    """A group is a set of virtual IPs that fail over together.
+
+    An election chooses one node to hold all virtual IPs of the group. A virtual IP joins a group by naming it in its
+    key `group`.
+    """
 
     election: str = ""
+    """The name of the entry in `elections` that chooses the holder of this group. You can leave this key out if the
+    configuration has only one election.
+    """
     prefer: tuple[str, ...] = ()
+    """The names of the nodes that should get the group when it has to move, with the first choice first. By default no
+    node is preferred. A group does not leave a healthy holder for a preferred node unless you also set `failBack`.
+    """
     fail_back: Duration | Literal["never"] = "never"
+    """How long a preferred node must have been healthy before the group moves back to it, such as `30s`. With `never`,
+    the group stays on its current holder. A duration needs `prefer`, or a `vrrp` election with priorities; there a node
+    of higher priority counts as preferred.
+    """
     weight: int = 1
+    """How much this group counts when kubevip spreads groups over the nodes, from 1 to 256. A group of weight 2 counts
+    as much as two groups of weight 1.
+    """
     health_check: Mapping[str, object] | tuple[Mapping[str, object], ...] | None = None
+    """A check that a node has to pass to be fit to hold the group, such as `{type: http, port: 80}`. With a list of
+    checks, the node has to pass all of them. Each check has the keys that all health checks of groups share, and beside
+    them the keys of its `type`. By default the group has no check.
+    """
     when_unfit: Literal["demote", "withdraw"] = "demote"
+    """What happens to a node that fails the group's `healthCheck`. With `demote`, the node gives the group to a fit
+    node, but keeps it if no node is fit. With `withdraw`, the node neither keeps nor takes the group, even if the group
+    is then left without a holder. `withdraw` needs a `healthCheck`.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.when_unfit == "withdraw" and not self.health_check:
@@ -64,15 +89,40 @@ class NativeGroup:
 
 @frozen(kw_only=True)
 class NativeHealthCheck:
-    """The keys of `healthCheck` that are the same for every type; the others are the provider's."""
+    """A health check of a group moves the group's virtual IPs away from a node whose service has failed.
+
+    Every node checks itself. A node is fit to hold the group while it passes all checks of the group. The first result
+    after kubevip starts takes effect at once, without waiting for `rise` or `fall`.
+
+    The keys here are the same for every type of check. Write the keys of the type beside them, as in
+    `{type: http, port: 80, interval: 1s}`.
+    """
 
     type: str = field(validator=object_name)
+    """The kind of check: `tcp`, `http`, `process`, `exec`, `apiserver`, or a check of another plugin."""
     interval: Duration = field(default=Duration(2.0))
+    """How often the node runs the check, from `100ms` to `1h`."""
     timeout: Duration | None = None  # 1 s, or the interval if that is shorter
+    """How long one check may take before it counts as failed, from `10ms` to `1h`. The next check does not start until
+    this one has ended. The default is `1s`, or `interval` if that is shorter.
+    """
     rise: int = 2
+    """How many checks in a row an unfit node has to pass to become fit again, from 1 to 100. The node then has to stay
+    healthy for another 3 seconds before it counts as fit.
+    """
     fall: int = 3
+    """How many checks in a row have to fail before the node becomes unfit to hold the group, from 1 to 100."""
     weight: int = 0
+    """Makes the check change the node's VRRP priority, instead of making the node unfit. The range is -253 to 253, and
+    0 turns this off. A positive weight is added to the priority while the check passes. A negative weight lowers the
+    priority while the check fails. This key needs a `vrrp` election with priorities, and cannot be combined with
+    `expectHealthy`.
+    """
     expect_healthy: int | None = None
+    """How many nodes pass the check when all is well, 1 or more. Set it to 1 for a check that only the primary of a
+    database passes, so that `kubevip status` does not report the failing check on the replicas as a problem. By default
+    all nodes are expected to pass.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.expect_healthy is not None and self.expect_healthy < 1:
@@ -96,13 +146,33 @@ HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall", "weight", "e
 
 @frozen(kw_only=True)
 class NativeVirtualIP:
-    """An entry of `virtualIPs`; no group: one of its own, of its name."""
+    """A virtual IP is an address that moves to another node when its node fails.
+
+    The node that currently has the address is called its holder.
+    """
 
     name: str = field(validator=object_name)
+    """The name of the virtual IP in `bindTo`, in commands and in the status. It must be unique, and cannot be `all`."""
     address: IPAddress = field(validator=virtual_address)
+    """The IPv4 or IPv6 address. It must not be a member's own address, or a loopback, multicast, reserved or broadcast
+    address. If the interface has no other address in the same subnet, add the prefix length, as in `192.168.0.75/24`.
+    The holder then also gets a route to that subnet.
+    """
     interface: str = field(default="auto", validator=interface_name)
+    """The network interface that gets the address. `auto` chooses the interface whose subnet contains the address, or
+    else the interface of the default route. A link-local IPv6 address needs a named interface, and two virtual IPs may
+    have the same link-local address on different interfaces.
+    """
     group: str | None = field(default=None, validator=optional(object_name))
+    """The name of the group that this virtual IP belongs to. All virtual IPs of a group fail over together. By default
+    the virtual IP belongs to a group with the same name as the virtual IP.
+    """
     announce: tuple[str | Mapping[str, object], ...] = ("address", "arp")
+    """The announcers that make the address reachable on its holder, in the order in which they run. By default
+    `address` assigns the address to the interface, and `arp` then tells the neighbours. Each entry is either the name
+    of an announcer, or a mapping from that name to options for this virtual IP, as in
+    `[address, {arp: {alsoOn: [vlan7]}}]`. The list cannot be empty.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.address.version == 6 and self.address.is_link_local and self.interface == "auto":
@@ -115,16 +185,42 @@ class NativeVirtualIP:
 
 @frozen(kw_only=True)
 class NativeBackend:
-    """An entry of `backends`: a host or an election's members with a port, a URL, or a source that gives some."""
+    """A backend is a server to which a load balancer sends clients.
+
+    Each entry of `backends` has one of four forms:
+
+    - `{address: 192.168.0.81, port: 8080}` is one server, by IP address or host name.
+    - `{url: "https://192.168.0.81:8443"}` is one server, by URL.
+    - `{members: raft, port: 6444}` stands for all members of an election.
+    - `{source: NAME}` stands for the backends that a source supplies.
+    """
 
     address: IPAddress | str | None = field(default=None, validator=backend_host)
+    """The IP address or the host name of the backend. It needs `port`."""
     url: str | None = None
+    """The backend as a URL that begins with `http://` or `https://`, instead of `address`. If the URL has no port,
+    kubevip uses `port`, or else 80 or 443. The URL cannot have a user, a password, a query or a fragment. The proxy
+    `http` puts a path in the URL before the path of each request, but not before the path of a health check. The proxy
+    `envoy` refuses a path.
+    """
     members: str | None = None
+    """The name of an election that lists `members`. The address of every member becomes a backend. It needs `port`."""
     source: str | None = None
+    """The name of an entry in `sources` that supplies backends. The source also gives their ports and weights, so this
+    key must be the only one in the entry.
+    """
     port: Port | None = None
+    """The port of the backend. It is required with `address` and `members`."""
     weight: int = 1
+    """The backend's share of new connections relative to the other backends, from 0 to 256. A backend of weight 0 gets
+    no new connections.
+    """
     backup: bool = False
+    """If true, the backend gets clients only while all backends that are not backups are down."""
     check: bool = True
+    """If false, the load balancer's `healthCheck` skips this backend. The status then does not count the backend as
+    down, even when it refuses a client.
+    """
 
     def __attrs_post_init__(self) -> None:
         if sum(way is not None for way in (self.address, self.url, self.members, self.source)) != 1:
@@ -146,16 +242,44 @@ class NativeBackend:
 
 @frozen(kw_only=True)
 class NativeLoadBalancer:
-    """An entry of `loadBalancers`, without the options of its provider."""
+    """A load balancer listens on a port, and distributes its clients over backends.
+
+    A proxy carries the traffic. To set options of the proxy for this load balancer, add a key with the proxy's name:
+    `tcp`, `http`, `nft` or `envoy`. An example is `http: {requestTimeout: 30s}`.
+    """
 
     name: str = field(validator=free_text)
+    """The name of the load balancer in the status and in the log. It is free text of up to 200 characters, and must be
+    unique.
+    """
     type: str = field(validator=object_name)
+    """The protocol to balance, such as `tcp`, `http` or `udp`."""
     port: Port
+    """The port on which the load balancer listens."""
     bind_to: tuple[str, ...] | str
+    """Where the load balancer listens, in one of three forms. With the name of a virtual IP, or a list of such names,
+    it listens on those addresses, and only on the node that holds them. With `all`, it always listens on every address
+    of every node. With an IP address that the nodes have themselves, such as `127.0.0.1`, it always listens on that
+    address; `0.0.0.0` means all IPv4 addresses, and `"::"` all IPv6 addresses.
+    """
     proxy: str | None = None
+    """The proxy that carries the traffic, where several support the protocol: for example `nft` for `type: tcp`, or
+    `envoy` for `type: http`. The default is the proxy with the same name as `type`, and `nft` for `udp`.
+    """
     backends: tuple[NativeBackend, ...] = ()
+    """The servers that get the clients. At least one is required, unless the routes of the proxy name their own
+    backends, or the proxy answers requests itself with redirects or fixed responses.
+    """
     drain: Duration = field(default=Duration(10.0))
+    """How long open connections may continue after you remove their backend or their listener. If you set this key, it
+    also limits the connections that were open before an upgrade of kubevip. Otherwise those connections may continue
+    for an hour.
+    """
     health_check: Mapping[str, object] | None = None
+    """How kubevip checks the backends, such as `{type: http, path: /healthz}`. Without a check, the proxies `tcp` and
+    `http` skip a backend for 2 seconds after it has failed to accept a connection. The proxies `nft` and `envoy` then
+    test every 2 seconds that each TCP backend accepts a connection.
+    """
 
 
 #: These keys cannot be the name of a section with options.
@@ -164,16 +288,50 @@ LOAD_BALANCER_KEYS = ("name", "type", "port", "bindTo", "proxy", "backends", "dr
 
 @frozen(kw_only=True)
 class NativeFile:
-    """A whole file; its lists are read entry by entry, so that one bad entry hides no other."""
+    """The top level of a configuration file in the native format.
+
+    The sections `elections`, `announcers`, `proxies`, `sources`, `agents` and `observers` all have the same form. Each
+    maps a name to the settings of one provider, which is a feature that a plugin supplies. The name is normally that of
+    the provider, as in `elections: {raft: {...}}`. To choose your own name, or to use a provider twice, name the
+    provider with `type`, as in `elections: {rack1: {type: raft, ...}}`. An announcer or a proxy that uses only its
+    defaults needs no entry.
+    """
 
     api_version: Literal["kubevip/v1"]
+    """Marks the file as one of the native format. kubevip reads a file without this key in the original format of
+    kube-vip 0.1.
+    """
     cluster: str = ""
+    """A name of your choice for the whole installation. It is also the default for `cluster` in each election that
+    lists `members`.
+    """
     elections: Sections = _NONE
+    """The elections, by name. An election chooses the holder of a group: the node that has the group's virtual IPs."""
     announcers: Sections = _NONE
+    """The settings of announcers, by name. An announcer makes a virtual IP reachable on its holder, for example by
+    assigning it to an interface, or by sending ARP or BGP messages. Each virtual IP lists its announcers in `announce`.
+    """
     proxies: Sections = _NONE
+    """The settings of proxies, by name. A proxy carries the traffic of load balancers. These settings apply to all load
+    balancers that use the proxy.
+    """
     sources: Sections = _NONE
+    """Further sources of configuration, by name. A source adds virtual IPs, load balancers or backends to those of the
+    file, for example from the Services of a Kubernetes cluster.
+    """
     agents: Sections = _NONE
+    """Background tasks, by name. An agent runs on every node, unless its section has the key `group` with the name of a
+    group. The agent then runs only on the node that holds that group.
+    """
     observers: Sections = _NONE
+    """The observers, by name. An observer reports what happens on the node, for example as metrics, on a web page, or
+    by running a hook.
+    """
     groups: Sections = _NONE
+    """The groups of virtual IPs, by name. All virtual IPs of a group are on the same node, and fail over together. A
+    group that uses only the defaults needs no entry.
+    """
     virtual_ips: tuple[Mapping[str, object], ...] = field(default=(), metadata={"key": "virtualIPs"})
+    """The virtual IPs: addresses that move to another node when their node fails."""
     load_balancers: tuple[Mapping[str, object], ...] = ()
+    """The load balancers. Each listens on a port, and distributes its clients over a list of backends."""

@@ -18,23 +18,37 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class OriginalPeer:
-    """A machine of the raft group."""
+    """A peer is one machine of the raft cluster that elects the holder of the virtual IP."""
 
     id: str = field(validator=object_name)
+    """The name of the machine. The `id` of `localPeer` is this node's name, unless an option or a variable sets
+    another.
+    """
     address: IPAddress = field(validator=host_address)
+    """The machine's own IP address, at which the other peers reach it."""
     port: Port = field(default=Port(10000))
+    """The TCP port on which the machine listens for the other peers."""
 
 
 @frozen(kw_only=True)
 class OriginalBackend:
-    """Where a load balancer sends connections: an address (or a URL in its place) and a port, or a URL."""
+    """A backend is a server to which a load balancer sends clients.
+
+    Give either `address` and `port`, or `url`.
+    """
 
     address: str | None = None
+    """The IP address of the backend. You can also write a URL here, as the documentation of kube-vip does, with the
+    port either in the URL or in `port`.
+    """
     port: Port | None = None
+    """The port of the backend. It is required unless the backend is given as a URL."""
     url: str | None = None
+    """The backend as a URL, such as `http://192.168.0.81:8080`, instead of `address` and `port`."""
     raw_url: str | None = field(default=None, metadata={"key": "rawURL"})
+    """Another name for `url`."""
     parsed_url: object = field(default=None, metadata={"key": "parsedURL"})
-    """Ignored: kube-vip computed it, and printed it with its samples."""
+    """kubevip ignores this key. It is accepted because kube-vip printed it in its sample files."""
 
 
 @frozen(kw_only=True)
@@ -42,40 +56,89 @@ class OriginalAddress:
     """The address of a backend that is no URL."""
 
     address: IPAddress = field(validator=host_address)
+    """The IP address of the backend."""
 
 
 @frozen(kw_only=True)
 class OriginalLoadBalancer:
-    """A load balancer; its backends are looked at one by one."""
+    """A load balancer listens on a port, and distributes its clients over backends."""
 
     name: str = ""
+    """The name of the load balancer, as free text. It must be unique. The default is `load balancer N`, where N is the
+    position in the list, counted from 1.
+    """
     type: str
+    """The protocol to balance: `tcp`, `http` or `udp`."""
     port: Port
+    """The port on which the load balancer listens."""
     bind_to_vip: bool = False
+    """If true, the load balancer listens on the virtual IP, and only on the node that holds it. If false, it always
+    listens on every address of every node.
+    """
     backend_port: int = 0
-    """The port of the peers that `addPeersAsBackends` adds; 0, which samples print, means unset."""
+    """The port of the backends that `addPeersAsBackends` adds. 0 means that no port is given."""
     backends: tuple[Mapping[str, object], ...] = ()
+    """The servers that get the clients. At least one is required, unless `addPeersAsBackends` adds the peers."""
     http: Mapping[str, object] | None = None
-    """Options of the HTTP proxy, as in the native format: the one key here that kube-vip does not know."""
+    """Options for a load balancer of `type: http`. They are the same as the options of the proxy `http` in the native
+    format. kube-vip does not know this key.
+    """
 
 
 @frozen(kw_only=True)
 class OriginalFile:
-    """A whole file; its lists are read entry by entry, so that one bad entry hides no other."""
+    """The top level of a configuration file in the format of kube-vip 0.1.
+
+    Keys may be written in upper or lower case. kubevip refuses a file that sets `enablePacket`, `packetAPIKey` or
+    `packetProject`, because the Packet (Equinix Metal) service has ended.
+    """
 
     vip: IPAddress | None = field(default=None, validator=optional(virtual_address))
+    """The virtual IP, as an IPv4 or IPv6 address. It may have a prefix length, as in `192.168.0.75/24`. In commands and
+    in the status, both the virtual IP and its group are called `vip`. Without this key the file has no virtual IP.
+    """
     interface: str = field(default="auto", validator=interface_name)
+    """The network interface that gets the virtual IP. `auto` chooses the interface whose subnet contains the address,
+    or else the interface of the default route.
+    """
     gratuitous_arp: bool = field(default=False, metadata={"key": "gratuitousARP"})
+    """If true, a new holder announces the virtual IP by gratuitous ARP, or by neighbour advertisements for IPv6. If
+    false, the holder only assigns the address. Clients may then keep sending to the old machine for minutes after a
+    failover.
+    """
     local_peer: Mapping[str, object] | None = None
+    """This machine as a member of the raft cluster, with the keys `id`, `address` and `port`."""
     remote_peers: tuple[Mapping[str, object], ...] = ()
+    """The other members of the raft cluster, each with the keys `id`, `address` and `port`. kubevip skips an entry that
+    has the address of `localPeer`.
+    """
     single_node: bool = False
+    """If true, there is no election, and this machine always holds the virtual IP. It cannot be combined with
+    `enableLeaderElection`.
+    """
     start_as_leader: bool = False
+    """If true, this machine runs for leader before the others when the raft cluster forms. It does not make the machine
+    the leader, and it does not override the state of an existing cluster.
+    """
     add_peers_as_backends: bool = False
+    """If true, every peer becomes a backend of each load balancer that has a `backendPort`. The peers also become the
+    backends of a load balancer that has `bindToVip: true` and neither `backends` nor `backendPort`. They are then
+    reached on the load balancer's own `port`.
+    """
     enable_leader_election: bool = False
+    """If true, the Kubernetes Lease `kube-system/plndr-cp-lock` elects the holder, instead of raft. kubevip logs in as
+    the service account of its Pod; for other settings, use `elections.k8s` of the native format. kube-vip 0.1.6 used
+    the Lease `kube-system/plunder-lock` instead, so stop that version on all nodes before you start kubevip.
+    """
     enable_load_balancer: bool = False
+    """With `enableLeaderElection`, the load balancers run only if this key is true. Otherwise this key has no effect.
+    """
     load_balancers: tuple[Mapping[str, object], ...] = ()
+    """The load balancers. Each listens on a port, and distributes its clients over a list of backends."""
     pki: str | None = None
-    """Where the keys of this machine are: the one key that kube-vip does not know, whose peers have none."""
+    """The directory with this machine's raft certificates. The default is `/etc/kubevip/pki`. kube-vip does not know
+    this key.
+    """
 
 
 #: Keys as they are spelt here, for each place; "*" stands for an index.
