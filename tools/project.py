@@ -12,7 +12,7 @@ SETTINGS_FILE = Path("core/src/kubevip/_version.py")
 
 _SETTINGS = runpy.run_path(str(ROOT / SETTINGS_FILE))
 VERSION: str = _SETTINGS["__version__"]
-LIBRARY_VERSION: str = _SETTINGS["LIBRARY_VERSION"]
+CORE_VERSION: str = _SETTINGS["CORE_VERSION"]
 URL: str = _SETTINGS["PROJECT_URL"]
 REGISTRY: str = _SETTINGS["IMAGE_REGISTRY"]
 
@@ -25,7 +25,7 @@ PARTS = [file.parent for it in ("core", "libs/*", "plugins/*") for file in sorte
 
 def version_of(folder: Path) -> str:
     """Return the version of the distribution in a folder."""
-    return VERSION if folder == ROOT or folder.parent.name == "plugins" else LIBRARY_VERSION
+    return CORE_VERSION if folder == ROOT / "core" else VERSION
 
 
 def find_commit() -> str:

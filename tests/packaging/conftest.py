@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -14,12 +13,16 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from tests.checkout import PARTS
 
+from kubevip import __version__
+from kubevip._version import CORE_VERSION
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 ROOT = Path(__file__).parents[2]
 BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
 PATIENCE = 600  # seconds
+LATER_CORE = f"{CORE_VERSION}.1"  # the version of kubevip-core in a copy that is another release
 
 collect_ignore = ["plugin_of_0_1"]  # it has tests of its own
 
@@ -99,7 +102,9 @@ def copy_checkout(folder: Path, *plugins: str) -> Path:
 def copy_as_release(folder: Path, version: str) -> Path:
     """Copy the checkout, with another version and with this environment."""
     settings = copy_checkout(folder) / "core/src/kubevip/_version.py"
-    settings.write_text(re.sub(r'__version__ = ".*?"', f'__version__ = "{version}"', settings.read_text()))
+    if version != __version__:
+        text = settings.read_text().replace(f'__version__ = "{__version__}"', f'__version__ = "{version}"')
+        settings.write_text(text.replace(f'CORE_VERSION = "{CORE_VERSION}"', f'CORE_VERSION = "{LATER_CORE}"'))
     (folder / ".venv").symlink_to(ROOT / ".venv")
     return folder
 

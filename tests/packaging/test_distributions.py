@@ -13,7 +13,10 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 from tests.checkout import PARTS
+
+from kubevip._version import CORE_VERSION, __version__
 
 ROOT = Path(__file__).parents[2]
 FOLDERS = (ROOT, *PARTS)
@@ -60,6 +63,14 @@ def test_one_file_holds_the_version_of_all_distributions() -> None:
         assert pyproject["project"]["dynamic"] == ["version"]
         assert (folder / pyproject["tool"]["hatch"]["version"]["path"]).samefile(ROOT / "core/src/kubevip/_version.py")
         assert not re.search(r'"kubevip[][\w,-]*[<=>~]', (folder / "pyproject.toml").read_text()), "builds pin these"
+
+
+def test_core_version_rises_with_each_release() -> None:
+    """Otherwise `pip install --upgrade` would keep the core of the previous release. Add each release to the table."""
+    core_of_release = {"0.2.0": "0.1.0.2.0", "0.3.0": "0.1.2"}
+    assert core_of_release[__version__] == CORE_VERSION
+    assert list(core_of_release.values()) == sorted(set(core_of_release.values()), key=Version)
+    assert CORE_VERSION in SpecifierSet(">=0.1,<0.2"), "released plugins require this range"
 
 
 def test_all_distributions_want_the_same_python_and_licence() -> None:

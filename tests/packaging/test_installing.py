@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from kubevip._version import LIBRARY_VERSION
+from kubevip._version import CORE_VERSION
 
 from .conftest import ROOT, run
 
@@ -143,7 +143,7 @@ def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path
     shutil.copytree(ROOT / "examples", builder / "examples", symlinks=True)
     (builder / "plugins").symlink_to(ROOT / "plugins")
     index.mkdir()
-    (index / f"kubevip_core-{LIBRARY_VERSION}-9-py3-none-any.whl").write_text("a stranger's")
+    (index / f"kubevip_core-{CORE_VERSION}-9-py3-none-any.whl").write_text("a stranger's")
     run("sh", "-ec", commands[0], cwd=builder)
     machine.mkdir()
     shutil.move(builder / "kubevip.tar", machine)

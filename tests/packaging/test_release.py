@@ -18,7 +18,7 @@ from tests.checkout import PARTS
 
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 
-from .conftest import ROOT, copy_as_release, run
+from .conftest import LATER_CORE, ROOT, copy_as_release, run
 
 VERSION, URL, REGISTRY = "7.8.9", "https://example.org/kubevip", "registry.example/team"
 WORKFLOW = ROOT / ".github/workflows/release.yml"
@@ -68,7 +68,7 @@ def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
     assert run("dpkg-deb", "--field", package, "Version", "Homepage").stdout == f"Version: {VERSION}\nHomepage: {URL}\n"
     for wheel in release.glob("*.whl"):
         name, version = wheel.name.split("-")[:2]
-        assert version.endswith(VERSION)
+        assert version == (LATER_CORE if name == "kubevip_core" else VERSION)
         with zipfile.ZipFile(wheel) as files:
             assert f"Project-URL: Homepage, {URL}\n" in files.read(f"{name}-{version}.dist-info/METADATA").decode()
 

@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from kubevip import __version__
-from kubevip._version import LIBRARY_VERSION
 
-from .conftest import ROOT, copy_as_release, install_by_uv, run
+from .conftest import LATER_CORE, ROOT, copy_as_release, install_by_uv, run
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
@@ -40,12 +39,12 @@ def versions_in(folder: Path) -> set[str]:
 
 def test_pip_upgrades_every_part(installed: Path, later: Path, offline) -> None:
     run(installed / "python", "-m", "pip", "install", "-U", "--find-links", later, "kubevip[arp,tcp]", env=offline)
-    assert versions_in(installed) == {LATER, f"{LIBRARY_VERSION}.1"}
+    assert versions_in(installed) == {LATER, LATER_CORE}
 
 
 def test_install_replaces_the_parts_of_unnamed_extras_too(installed: Path, later: Path, offline) -> None:
     run(sys.executable, later / "install", installed.parent, "arp", env=offline)
-    assert versions_in(installed) == {LATER, f"{LIBRARY_VERSION}.1"}
+    assert versions_in(installed) == {LATER, LATER_CORE}
 
 
 def test_install_replaces_another_build_of_its_version(installed: Path, dist: Path, offline) -> None:
@@ -71,5 +70,5 @@ def test_daemon_names_parts_of_another_release(installed: Path, later: Path, off
             said = next(line for line in daemon.stderr if "another release" in line or "app started" in line)
         finally:
             daemon.kill()
-    parts = f"kubevip-announce-arp {__version__}, kubevip-dataplane {LIBRARY_VERSION}, kubevip-proxy-tcp {__version__}"
+    parts = f"kubevip-announce-arp {__version__}, kubevip-dataplane {__version__}, kubevip-proxy-tcp {__version__}"
     assert f"kubevip {LATER} runs with parts of another release: {parts}; upgrade them too" in said

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from packaging.requirements import Requirement
-from tests.checkout import CORE, LIBRARIES, PARTS
+from tests.checkout import CORE, PARTS
 
 from kubevip import __version__ as VERSION  # noqa: N812
-from kubevip._version import LIBRARY_VERSION
+from kubevip._version import CORE_VERSION
 
 from .conftest import install_by_uv, run
 
@@ -33,7 +33,7 @@ PROJECTS: dict[str, tuple[Path, dict[str, Any]]] = {
     for folder in FOLDERS
     for project in [tomllib.loads((folder / "pyproject.toml").read_text())["project"]]
 }
-VERSIONS = {name: LIBRARY_VERSION if it in (CORE, *LIBRARIES) else VERSION for name, (it, _) in PROJECTS.items()}
+VERSIONS = {name: CORE_VERSION if it == CORE else VERSION for name, (it, _) in PROJECTS.items()}
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
@@ -179,7 +179,7 @@ def test_extra_all_brings_every_plugin(install: Callable[[str], Path]) -> None:
 
 def test_installed_version_is_the_one_that_was_built(machine: Path) -> None:
     code = "import importlib.metadata as m; print(*sorted(d.version for d in m.distributions() if 'kubevip' in d.name))"
-    assert set(run(machine / "python", "-I", "-c", code).stdout.split()) == {VERSION, LIBRARY_VERSION}
+    assert set(run(machine / "python", "-I", "-c", code).stdout.split()) == {VERSION, CORE_VERSION}
 
 
 def test_kubevip_plugins_lists_exactly_the_chosen_ones(machine: Path) -> None:
