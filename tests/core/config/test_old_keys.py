@@ -12,7 +12,7 @@ from kubevip_source_file._schema.classes import describe_class
 RENAMED = [
     (WorkerTls, {"certificates": [{"certFile": "/a.pem"}]}, "leastVersion", "minVersion", "1.3"),
     (WorkerTls, {}, "certificateFolder", "certificateDirectory", "/certificates"),
-    (RaftConfig, {"join": "192.0.2.1", "insecure": True}, "mostVoters", "maxVoters", 3),
+    (RaftConfig, {"join": "192.0.2.1", "caKey": "/ca.key"}, "mostVoters", "maxVoters", 3),
     (DhcpAgentConfig, {}, "mostLeases", "maxLeases", 7),
 ]
 
