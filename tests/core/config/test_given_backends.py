@@ -8,6 +8,7 @@ from anyio import create_task_group, fail_after, sleep_forever
 from tests.waiting import until
 
 from kubevip import Backend, Desired, Latest
+from kubevip._config.backends.given import GivenBackends
 from kubevip._config.resolve import resolve
 from kubevip._config.sources import Sources
 from kubevip._plugins.registry import PluginRegistry
@@ -34,11 +35,12 @@ def read(text):
 
 
 @asynccontextmanager
-async def running(folder):
+async def running(directory):
     """Yield the merger of a node, and the feed of its catalogue."""
     feeds = Latest(None)
     status = StatusStore(node="n1", instance="test").published
-    sources = Sources(read(FILE), REGISTRY, status=status, report=lambda *_: None, backends_file=folder / "given.json")
+    given = GivenBackends(directory / "given.json")
+    sources = Sources(read(FILE), REGISTRY, status=status, report=lambda *_: None, editors=[given])
 
     class Catalogue:
         async def run(self, feed):
@@ -47,6 +49,7 @@ async def running(folder):
 
     async with create_task_group() as tg:
         tg.start_soon(sources.run)
+        tg.start_soon(given.run)
         tg.start_soon(sources.follow, "catalogue", Catalogue())
         with fail_after(30):
             yield sources, await feeds.wait_until(bool)

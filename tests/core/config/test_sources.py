@@ -27,8 +27,9 @@ from kubevip import (
     Severity,
     VirtualIP,
 )
+from kubevip._config.reports import fold
 from kubevip._config.resolve import resolve
-from kubevip._config.sources import Sources, fold
+from kubevip._config.sources import Sources
 from kubevip._config.validation import problems_to_log
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry

@@ -190,7 +190,7 @@ async def test_move_says_when_it_cannot_see_the_address(rig: Rig) -> None:
 
 async def test_drained_node_is_unfit_until_that_is_undone(rig: Rig) -> None:
     async with rig.running():
-        (standing,) = rig.reconciler._states.values()
+        (standing,) = rig.reconciler._shared.group_states.values()
         await rig.ask("drain")
         assert (standing.fitness.value.value, standing.fitness.reason) == (0, "drain: drained by hand")
         await rig.ask("drain", undo=True)
@@ -210,7 +210,7 @@ async def test_move_to_a_drained_node_is_refused(rig: Rig) -> None:
 
 async def test_drain_with_a_wrong_argument_changes_nothing(rig: Rig) -> None:
     async with rig.running():
-        (standing,) = rig.reconciler._states.values()
+        (standing,) = rig.reconciler._shared.group_states.values()
         wrong: tuple[object, ...] = ("yes", 1, None, [])
         for undo in wrong:
             with pytest.raises(ControlError, match=f"^undo: expected true or false, got {re.escape(repr(undo))}$"):

@@ -30,6 +30,7 @@ from kubevip import (
     VirtualIP,
 )
 from kubevip._config.resolved import Resolved, ResolvedInstance
+from kubevip._daemon.events.move_logs import logging_moves
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore
@@ -53,7 +54,8 @@ class Rig:
         self.proxy = FakeProxy(self.record)
         self.opening: dict[str, Exception | None] = {}
         self.store = StatusStore(node="n1", instance="test")
-        context = Context(store=self.store, observers=Observers(), rng=Random(1))
+        self.observers = Observers()
+        context = Context(store=self.store, observers=self.observers, rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context, released=lambda: self.record("released"))
         self.wanted: Latest[Resolved | None] = Latest(None)
         services = {
@@ -90,7 +92,7 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, resolved: Resolved) -> AsyncGenerator[None]:
-        async with create_task_group() as tg:
+        async with logging_moves(self.store, self.observers), create_task_group() as tg:
             tg.start_soon(self.reconciler.run, self.wanted)
             self.wanted.set(resolved)
             await sleep(0.1)

@@ -14,6 +14,7 @@ import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
 
 from kubevip import Group, Latest, Leading, Lease, LoadBalancer, Placement, Tenure, VirtualIP
+from kubevip._daemon.events.move_logs import logging_moves
 from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.context import Context, Observers
@@ -66,7 +67,7 @@ class Rig:
         self.announcer = announcer(self.record, enter_seconds=0.01, leave_seconds=0.01)
         self.context = Context(store=StatusStore(node="n1", instance="test"), observers=Observers(), rng=Random(1))
         self.groups = [f"g{number}" for number in range(groups)]
-        self.mover = AddressMover(self.context.queue)
+        self.mover = AddressMover(self.context.queue, report=self.context.observers.report_move)
         self.campaigns = {name: Campaign(name, self.mover) for name in self.groups}
         self._slot: Slot[Announcer] = Slot()
         self._slot.put(self.announcer)
@@ -83,7 +84,8 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, count: int = COUNT) -> AsyncGenerator[None]:
-        async with self.mover.running(), create_task_group() as tg:
+        logs = logging_moves(self.context.store, self.context.observers)
+        async with logs, self.mover.running(), create_task_group() as tg:
             for number in range(count):
                 tg.start_soon(self.task(number).run)
             for group in self.groups:

@@ -28,7 +28,8 @@ from kubevip import (
 )
 from kubevip._config.resolved import ResolvedInstance
 from kubevip._contract.toolbox.sizes import REST_SECONDS
-from kubevip._runtime.reconciler import STOP_DRAIN_SECONDS, TRANSFER_SECONDS
+from kubevip._runtime.reconciler import TRANSFER_SECONDS
+from kubevip._runtime.unit_tasks import STOP_DRAIN_SECONDS
 
 pytestmark = pytest.mark.anyio
 
@@ -86,7 +87,7 @@ async def test_node_lets_others_take_over_before_it_withdraws(
     async with rig.running(rig.resolved(API)):
         rig.record.clear()
         began = current_time()
-        await rig.reconciler.relieve()
+        await rig.reconciler.transfer_groups()
         assert current_time() - began == pytest.approx(takes)
         assert rig.record.words == words
 
@@ -99,7 +100,7 @@ async def test_node_is_quiet_after_it_gave_everything_away(rig: Rig) -> None:
         await sleep(1)
         rig.record.clear()
         began = current_time()
-        await rig.reconciler.relieve()
+        await rig.reconciler.transfer_groups()
         assert rig.record.words == ["arp withdraw api", "address withdraw api"]
         assert current_time() - began == pytest.approx(0.1 + REST_SECONDS)  # the address takes 0.1 s to leave
 
@@ -107,7 +108,7 @@ async def test_node_is_quiet_after_it_gave_everything_away(rig: Rig) -> None:
 async def test_plugins_learn_the_marks_of_the_nodes_of_a_group(rig: Rig) -> None:
     async with rig.running(rig.resolved(API)):
         assert rig.reconciler.marks("api") == ()  # ManualElection knows none
-    marked = Rig(rig.reconciler._host.state_dir)
+    marked = Rig(rig.reconciler._shared.host.state_dir)
     marked.providers[Kind.ELECTION, "raft"] = marked._provider("raft", MarkedElection(marked.record))
     async with marked.running(marked.resolved(API)):
         assert marked.reconciler.marks("api") == ("n1 of api", "n2 of api")
@@ -118,7 +119,7 @@ async def test_node_stops_when_an_election_cannot_be_relieved(rig: Rig) -> None:
     async with rig.running(rig.resolved(API)):
         rig.election.lead("api", 1000)
         await sleep(1)
-        await rig.reconciler.relieve()  # ManualElection knows nothing of it
+        await rig.reconciler.transfer_groups()  # ManualElection knows nothing of it
     assert "release api" in rig.record.words
 
 

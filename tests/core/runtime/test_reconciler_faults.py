@@ -27,7 +27,6 @@ from tests.core.runtime.node_rig import (
 )
 
 from kubevip import (
-    Backend,
     Cause,
     Health,
     Host,
@@ -317,34 +316,12 @@ async def test_reconciler_stops_all_in_order_when_a_unit_raises(rig: Rig, monkey
         await sleep(1)
         raise ZeroDivisionError
 
-    monkeypatch.setattr("kubevip._runtime.reconciler.VirtualIPTask.run", fail)
+    monkeypatch.setattr("kubevip._runtime.virtual_ip.VirtualIPTask.run", fail)
     rig.wanted.set(rig.resolved(API))
     with pytest.raises(ExceptionGroup) as raised:
         await rig.reconciler.run(rig.wanted)
     assert raised.group_contains(ZeroDivisionError)
     assert rig.record.words.index("released") < rig.record.words.index("close raft")
-
-
-async def test_drained_backend_gets_the_weight_zero_in_place(rig: Rig) -> None:
-    backends = (Backend(address="192.0.2.8", port=80, weight=3), Backend(address="192.0.2.9", port=80))
-    balancers = (evolve(BOUND, backends=backends), evolve(SHOP, backends=backends))
-    drained = rig.reconciler._host.drained_backends
-    reconciler = rig.reconciler
-
-    def weights() -> list[int]:
-        bound = reconciler._bound["api"].value[0].balancer.backends
-        return [it.weight for it in (*bound, *reconciler._running["listener", "shop"].task._backends.value)]
-
-    drained.change(["192.0.2.8:80"], is_drained=True)
-    async with rig.running(rig.resolved(API, balancers=balancers)):
-        rig.election.lead("api", 100)
-        await sleep(1)
-        assert weights() == [0, 1, 0, 1]
-        rig.record.clear()
-        drained.change(["192.0.2.8:80"], is_drained=False)
-        await sleep(1)
-        assert weights() == [3, 1, 3, 1]
-        assert sorted(rig.record.words) == ["backends apiserver 2", "backends shop 2"]
 
 
 @pytest.mark.parametrize(("is_taken", "events"), [(True, []), (False, ["close raft", "open raft"])])

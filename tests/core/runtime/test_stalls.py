@@ -159,7 +159,7 @@ async def test_raised_address_in_the_queue_has_not_stalled(tmp_path) -> None:
 
     rig = rig_with(tmp_path, address=Batching(ignore), arp=Batching(ignore))
     async with rig.running(rig.resolved(BOTH)):
-        rig.reconciler._context.queue.call_later([tuple] * 10_000)  # the work of 15 s comes first
+        rig.reconciler._shared.context.queue.call_later([tuple] * 10_000)  # the work of 15 s comes first
         rig.election.lead("api", 1000)
         await sleep(10)
         assert (fitness_of(rig), rig.store.vips["api"].is_held) == ([100], False)

@@ -11,6 +11,7 @@ from attrs import evolve, frozen
 from kubevip._config.structuring.structure import structure
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Desired, Instance, Kind, Section
+from kubevip._contract.names import BASE_PLUGIN, FILE_SOURCE
 from kubevip._contract.places import Place, Places, Problem
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.abc import SupportsLoad
@@ -24,12 +25,6 @@ if TYPE_CHECKING:
     from kubevip._contract.desired import Member
     from kubevip._contract.machine import Machine
     from kubevip.abc import AnyProvider
-
-#: The provider that `--config` implies, as the entry point "file" of the base distribution promises.
-FILE_SOURCE = "file"
-
-#: The entry point of the base distribution that `--plugins` cannot leave out, so that every node has a history.
-BASE_PLUGIN = "commands"
 
 #: The origin of a configuration that is in no file.
 ENVIRONMENT = "environment"

@@ -14,6 +14,7 @@ from types import MappingProxyType
 from attrs import field, frozen
 
 from kubevip._contract.backend_check import BackendCheck
+from kubevip._contract.names import DEFAULT_ANNOUNCERS
 from kubevip._contract.places import Places, Problem
 from kubevip._contract.roles import NodeName
 from kubevip._contract.scalars import IPAddress
@@ -141,7 +142,7 @@ class VirtualIP:
     prefix_length: int | None = None
     group: str
     interface: str = "auto"
-    announcers: tuple[str, ...] = ("address", "arp")
+    announcers: tuple[str, ...] = DEFAULT_ANNOUNCERS
     moves_group: bool = True
     options: Mapping[str, object] = field(factory=dict[str, object])
     places: Places = field(factory=Places, eq=False)

@@ -13,19 +13,18 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import anyio
 from anyio import CapacityLimiter, Event, create_task_group, move_on_after
 
 from kubevip._config.last_good import LastGood
-from kubevip._config.loading import FILE_SOURCE, load, load_plugins, node_name
-from kubevip._config.sources import Sources
+from kubevip._config.loading import load, load_plugins, node_name
 from kubevip._config.survey import ChangeValidator
 from kubevip._config.validation import validate
 from kubevip._contract.calls import Host
-from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health
+from kubevip._contract.names import FILE_SOURCE
 from kubevip._contract.places import Place, Problem
 from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
@@ -43,23 +42,20 @@ from kubevip._daemon.scheduling.garbage import GarbageCollection, without_garbag
 from kubevip._daemon.scheduling.large_start import relax_during_large_start
 from kubevip._daemon.scheduling.realtime import RealTime
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
-from kubevip._daemon.status import status_of
 from kubevip._daemon.status_line import update_status_line
 from kubevip._daemon.upgrades import Upgrades
+from kubevip._daemon.wiring import Core
 from kubevip._plugins.machine import read_machine
 from kubevip._plugins.parts import find_parts_of_other_releases
-from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.fitness import TOTAL_LOSS
-from kubevip._runtime.listener import SETTLE_SECONDS
-from kubevip._runtime.reconciler import Reconciler
-from kubevip._runtime.status_store import StatusStore
+from kubevip._runtime.reports.listeners import SETTLE_SECONDS
 from kubevip._runtime.supervise import causes, supervise
 from kubevip._version import __version__
 from kubevip.errors import ConfigError, KubevipError, NotPermittedError, UnknownNodeError
 from kubevip_keeper._exit_status import NOT_PERMITTED, REFUSED
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Callable, Mapping
 
     from kubevip._config.loading import Loaded
     from kubevip._config.options import Options
@@ -154,109 +150,97 @@ class _Node:
         if validation.errors:
             raise ConfigError(validation.errors)
         first = validation.resolved
-        self._name = node_name(options, node_name=first.node_name, members=first.members, machine=read_machine())
+        name = node_name(options, node_name=first.node_name, members=first.members, machine=read_machine())
         for warning in loaded.file.problems:
             logger.warning("%s", warning)
-        self._rng = rng = Random(secrets.randbits(64))
-        self._store = StatusStore(node=self._name, instance=options.instance)
-        files = {it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE}
-        self._observers = Observers()
-        self._sources = Sources(
-            loaded.base,
-            registry,
-            status=self._store.published,
-            report=self._store.report_configuration,
-            validate_text=ChangeValidator(options=options, registry=registry, node=self._name),
-            loaded=files,
-            resolved=first,
-            backends_file=options.state_dir / "given-backends.json",
-            notify=self._observers.notify,
-        )
-        self._certificates = CertificateWatch(self._sources.wanted)
         self._real_time = RealTime()
         self._backend_drain = BackendDrain(options.state_dir)
         host = Host(
-            node_name=self._name,
+            node_name=name,
             instance=options.instance,
             state_dir=options.state_dir,
-            rng=rng,
+            rng=Random(secrets.randbits(64)),
             will=link.will,
             incarnation=link.incarnation,
             allow_insecure=options.insecure,
-            config_digest=lambda: self._store.config_digest,
             urgent=self._real_time.held,
             keep_open=link.keep_open,
-            marks=lambda group: self._reconciler.marks(group),
-            why_nobody_leads=lambda election, group: self._reconciler.why_nobody_leads(election, group),
             machine=read_machine,
             status=self._status_from_thread,
             drained_backends=self._backend_drain.drained,
-            history=self._observers.history,
         )
         handed_over = read_handed_over(os.environ)
         self._is_upgraded = bool(handed_over)
-        context = Context(store=self._store, observers=self._observers, rng=rng, handed_over=handed_over)
-        self._reconciler = Reconciler(host, context, inside=self._function_while_open, released=self._lower_priority)
+        core = Core(
+            loaded.base,
+            registry,
+            host,
+            validate_text=ChangeValidator(options=options, registry=registry, node=name),
+            loaded={it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE},
+            resolved=first,
+            backends_file=options.state_dir / "given-backends.json",
+            handed_over=handed_over,
+            released=self._lower_priority,
+        )
+        self._core = core
+        self._certificates = CertificateWatch(core.sources.wanted)
         self._started = Event()
         self._stopping = Event()
-        self._upgrades = Upgrades(self._reconciler, context, link, self._stopping, self._real_time.pause)
-        self._status_code = 0
+        self._upgrades = Upgrades(core.reconciler, core.context, link, self._stopping, self._real_time.pause)
+        self._exit_status = 0
         self._is_large = len(first.vips) > MANY
-        self._garbage = GarbageCollection(items=self._store.count_items)
+        self._garbage = GarbageCollection(items=core.store.count_items)
         self._status_thread = CapacityLimiter(1)
 
     async def run(self) -> int:
         """Run until asked to stop; afterwards all addresses are withdrawn, groups released and services closed."""
+        core = self._core
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
         requests = Requests(
-            self._reconciler, self._sources, self._store, self._status_from_thread, self._upgrades, self._backend_drain
+            core.reconciler, core.sources, core.store, self._status_from_thread, self._upgrades, self._backend_drain
         )
-        commands = CommandLog(requests.answer, self._observers)
+        commands = CommandLog(requests.answer, core.observers)
         async with (
             control.serve(self._options.state_dir / "control.sock", commands.answer),
             create_task_group() as tg,
         ):
             if self._is_large:
                 tg.start_soon(relax_during_large_start, self._real_time, self._started)
-            tg.start_soon(self._store.run)
-            tg.start_soon(self._merge)
+            tg.start_soon(core.run)
             tg.start_soon(self._backend_drain.run)
-            tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
             tg.start_soon(self._watch_certificates)
-            tg.start_soon(watch_pauses, self._observers)
-            tg.start_soon(watch_members, self._reconciler, self._observers)
+            tg.start_soon(watch_pauses, core.observers)
+            tg.start_soon(watch_members, core.reconciler, core.observers)
             tg.start_soon(self._report_unread_sources)
             tg.start_soon(self._garbage.collect_periodically)
-            tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
-            tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
+            tg.start_soon(watch_state_dir, self._options.state_dir, core.reconciler)
+            tg.start_soon(keep_last_good, self._last_good, core.sources, core.reconciler)
             if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
-                tg.start_soon(update_status_line, self._store.published, self._status_from_thread, self._link.show)
-            logger.info("started node=%s instance=%s", self._name, self._options.instance)
+                tg.start_soon(update_status_line, core.store.published, self._status_from_thread, self._link.show)
+            logger.info("started node=%s instance=%s", core.store.node, self._options.instance)
             await self._upgrades.go_on()  # a stop waits: only the holder of an address can give it away
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
-            await self._reconciler.relieve()
-            if not self._reconciler.leads:  # to stop thousands of tasks in real time would starve others for seconds
+            await core.reconciler.transfer_groups()
+            if not core.reconciler.leads:  # to stop thousands of tasks in real time would starve others for seconds
                 self._real_time.end()
             tg.cancel_scope.cancel()
         signal.alarm(0)
-        logger.info("stopped node=%s", self._name)
-        return self._status_code
-
-    async def _merge(self) -> None:
-        """Merge the sources' snapshots; after a failure, keep the last good result and retry at the next snapshot."""
-        await supervise("merging of configurations", self._sources.run, failed=lambda error: None, rng=self._rng)
+        logger.info("stopped node=%s", core.store.node)
+        return self._exit_status
 
     async def _watch_certificates(self) -> None:
         """Examine the certificates after the start; a failure of a plugin's code there does not end the node."""
         await self._started.wait()
-        await supervise("check of certificates", self._certificates.run, failed=lambda error: None, rng=self._rng)
+        await supervise(
+            "check of certificates", self._certificates.run, failed=lambda error: None, rng=self._core.context.rng
+        )
 
     async def _report_unread_sources(self) -> None:
         """Make this node the last choice while a source has not published: it may lack any listener."""
-        unread = self._sources.unread
+        unread = self._core.sources.unread
         seen = None
         with move_on_after(UPGRADE_READ_SECONDS if self._is_upgraded else 0):
             await unread.wait_until(lambda names: not names)
@@ -264,16 +248,16 @@ class _Node:
             seen = await unread.wait_for_change(seen)
             reason = f"{', '.join(sorted(seen))} has published nothing yet"
             health = Health(reason=reason, shortfall=TOTAL_LOSS, settle_seconds=SETTLE_SECONDS)
-            self._reconciler.report_for_all("sources", health if seen else Health())
+            self._core.reconciler.report_for_all("sources", health if seen else Health())
 
     async def _watch_start(self) -> None:
         """Report readiness when each service was tried once; stop the node when a service is refused permanently."""
-        await self._sources.has_published.wait()
+        await self._core.sources.has_published.wait()
         while (refusal := await self._wait_for_services()) is not None:
             what, error = refusal
             if not await self._fall_back(f"{what}: {error}"):
                 logger.error("%s is refused, for the reason above: ending", what)
-                self._status_code = NOT_PERMITTED if isinstance(error, NotPermittedError) else REFUSED
+                self._exit_status = NOT_PERMITTED if isinstance(error, NotPermittedError) else REFUSED
                 self._stopping.set()
                 return
         self._garbage.settle()
@@ -282,8 +266,8 @@ class _Node:
 
     async def _wait_for_services(self) -> tuple[str, BaseException] | None:
         """Wait until each service was tried once; return the first that is refused permanently, and why."""
-        await self._reconciler.applied.wait_until(lambda applied: applied is self._sources.wanted.value)
-        for kind, name, task in tuple(self._reconciler.services()):
+        await self._core.wait_until_applied()
+        for kind, name, task in tuple(self._core.reconciler.services()):
             await task.settled.wait()
             if task.refused is not None:
                 return f"{kind.value} {name}", task.refused
@@ -291,21 +275,13 @@ class _Node:
 
     async def _fall_back(self, why: str) -> bool:
         """Replace the file by its last good version; return False if there is no other one."""
-        text = self._sources.file.text
+        text = self._core.sources.file.text
         if not text or (kept := await in_background(partial(self._last_good.load, unless=text))) is None:
             return False
-        before = self._sources.wanted.value
-        self._sources.replace_file(kept.file, Problem(place=Place(file=str(self._options.config)), message=why))
-        await self._sources.wanted.wait_for_change(before)
+        before = self._core.sources.wanted.value
+        self._core.sources.replace_file(kept.file, Problem(place=Place(file=str(self._options.config)), message=why))
+        await self._core.sources.wanted.wait_for_change(before)
         return True
-
-    def _function_while_open(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
-        """Return the function that a service runs while it is open; None for a service that only waits."""
-        if kind is Kind.SOURCE:
-            return lambda source: self._sources.follow(name, source)
-        if kind is Kind.OBSERVER:
-            return lambda observer: self._observers.follow(name, observer)
-        return None
 
     def obey(self, command: Command) -> None:
         """Carry out a command of the keeper."""
@@ -313,7 +289,7 @@ class _Node:
             case Command.STOP:
                 self._stopping.set()
             case Command.RELOAD:
-                self._sources.read_again()
+                self._core.sources.read_again()
             case Command.DUMP_STATUS:
                 logger.info("status %s", self._status())
             case Command.DUMP_TASKS:
@@ -321,24 +297,13 @@ class _Node:
                     logger.info("task id=%d parent=%s name=%s", task.id, task.parent_id, task.name)
 
     def _status(self) -> Mapping[str, object]:
-        return self._prepare_status(self._store.snapshot())()
+        return self._prepare_status(self._core.store.snapshot())()
 
     async def _status_from_thread(self) -> Mapping[str, object]:
-        return await in_background(self._prepare_status(await self._store.take_snapshot()), self._status_thread)
+        return await in_background(self._prepare_status(await self._core.store.take_snapshot()), self._status_thread)
 
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
-        """Collect the services' statuses now; return a function that makes the JSON status, in any thread."""
-        services = {(kind.value, name): task.status() for kind, name, task in self._reconciler.services()}
-        return partial(
-            status_of,
-            snapshot,
-            services,
-            since=self._sources.since,
-            refused=self._sources.refused,
-            text_digest=self._sources.file.text_digest,
-            drained=self._backend_drain.drained.names,
-            certificates=self._certificates.rows,
-        )
+        return self._core.prepare_status(snapshot, self._certificates.rows)
 
     def _lower_priority(self) -> None:
         """Lower this process's priority for the rest of the stop, because the next holder may run on this machine."""

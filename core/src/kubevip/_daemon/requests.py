@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, cast
 
 from anyio import current_time, move_on_after, sleep
 from attrs import asdict
 
-from kubevip._contract.desired import Kind
+from kubevip._config.resolved import Resolved
+from kubevip._contract.desired import Backend, Kind
 from kubevip._contract.health import Level
+from kubevip._contract.names import LOOK
+from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError, KubevipError
@@ -34,7 +38,7 @@ UNSEEN_SECONDS = 3.0
 #: How long after a move this node may still report the previous holder.
 STALE_HOLDER_SECONDS = 1.0
 
-#: How long a reload waits for the edit to be carried out, so that it can name the interruptions.
+#: How long a command waits for its change to take effect. A reload can then name the interruptions.
 APPLY_SECONDS = 5.0
 
 #: The pause before each poll. The first pause leaves the CPU to the failover.
@@ -85,9 +89,7 @@ class Requests:
             case "drain":
                 return self._drain(undo=_read_flag(request.args, "undo"))
             case "backend":
-                name = _read_text(request.args, "name")
-                is_drained = _read_flag(request.args, "drain")
-                return await self._backend_drain.change(name, await self._reconciler.backends(), is_drained=is_drained)
+                return await self._drain_backend(_read_text(request.args, "name"), _read_flag(request.args, "drain"))
             case verb:
                 raise ControlError(f"unknown request {verb!r}")
 
@@ -125,15 +127,25 @@ class Requests:
         if (refusal := await self._sources.read_and_wait()) is not None:
             problems = "\n".join(map(str, refusal.problems))
             raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in force:\n{problems}")
-        warnings = [str(problem) for problems in tuple(self._sources.warnings.values()) for problem in problems]
+        warnings = [str(problem) for problem in self._sources.warnings]
+        await self._wait_until_applied()
+        interruptions = dict.fromkeys(self._reconciler.interruptions)  # once for a listener on several addresses
+        self._reconciler.interruptions.clear()
+        return "\n".join(("the configuration was read again", *warnings, *interruptions))
+
+    async def _drain_backend(self, name: str, is_drained: bool) -> str:
+        backends = await _list_backends(self._sources.wanted.value or Resolved())
+        report = await self._backend_drain.change(name, backends, is_drained=is_drained)
+        await self._wait_until_applied()
+        return report
+
+    async def _wait_until_applied(self) -> None:
+        """Wait until the newest configuration file and the drained backends are in effect; has a timeout."""
         with move_on_after(APPLY_SECONDS):
             is_applied = False
             while not is_applied:  # one pause more: bound listeners take an edit in a task of their own
                 is_applied = self._sources.is_merged and self._reconciler.applied.value is self._sources.wanted.value
                 await sleep(POLL_SECONDS / 5)
-        interruptions = dict.fromkeys(self._reconciler.interruptions)  # once for a listener on several addresses
-        self._reconciler.interruptions.clear()
-        return "\n".join(("the configuration was read again", *warnings, *interruptions))
 
     async def _move(self, group: str, to: str) -> str:
         found = next((it for it in self._store.snapshot().groups if it.name == group), None)
@@ -157,6 +169,12 @@ class Requests:
             if undo
             else "this node gives its addresses to others; undo with: kubevip drain --undo"
         )
+
+
+async def _list_backends(resolved: Resolved) -> list[Backend]:
+    """Return the backends of all load balancers, whichever node holds their addresses."""
+    balancers = chain.from_iterable(it.load_balancers for it in chain([resolved], resolved.parts.values()))
+    return [backend async for balancer in in_turns(balancers, CHEAP_PER_TURN) for backend in balancer.backends]
 
 
 async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Reconciler) -> str:
@@ -203,7 +221,7 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
     for kind, _, task in tuple(reconciler.services()):
         if kind is Kind.ANNOUNCER and isinstance(task.service, SupportsRequests):
             with suppress(KubevipError):  # this announcer cannot see other nodes
-                answer = await task.service.request("look", {"group": group})
+                answer = await task.service.request(LOOK, {"group": group})
                 found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
                 seen |= {name: it and seen.get(name, True) for name, it in found.items() if isinstance(it, bool)}
     return seen

@@ -17,7 +17,7 @@ from kubevip.status._json import with_voters
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-    from kubevip._config.sources import Refusal
+    from kubevip._config.reports import Refusal
     from kubevip._contract.health import BackendHealth, RequestCounts
     from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
 

@@ -27,18 +27,19 @@ from kubevip._contract.toolbox import sizes
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.expiries import Expiries
-from kubevip._runtime.leadership.summary import Summary
+from kubevip._runtime.reports.moves import BatchMoved, GroupQueued
 from kubevip._runtime.slot import Slot
 from kubevip.abc import SupportsBatches
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable, Sequence
 
     from anyio.abc import TaskGroup
 
     from kubevip._contract.desired import VirtualIP
     from kubevip._contract.tenure import Tenure
     from kubevip._runtime.bound_listeners import BoundListeners
+    from kubevip._runtime.reports.moves import MoveEvent
     from kubevip._runtime.work_queue import WorkQueue
     from kubevip.abc import Announcer
 
@@ -89,14 +90,20 @@ class AddressMover:
     """Tracks this node's ready addresses and tenures, and assigns and silences the addresses while `running`.
 
     :param adopting: the announcers that took over addresses in an upgrade, which may be up before they are ready here.
+    :param report: receives the progress of each failover, for the log.
     """
 
-    def __init__(self, queue: WorkQueue, adopting: Collection[SupportsBatches] = ()) -> None:
+    def __init__(
+        self,
+        queue: WorkQueue,
+        adopting: Collection[SupportsBatches] = (),
+        report: Callable[[MoveEvent], None] = lambda event: None,
+    ) -> None:
         self.expiries: Expiries | None = None
         """The timers that all groups share, while this is running."""
         self._queue = queue
         self._adopting = adopting
-        self._summary = Summary()
+        self._report = report
         self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
         self._tenures: dict[str, Tenure] = {}  # by group
         self._to_assign: dict[ReadyAddress, Tenure] = {}
@@ -122,7 +129,6 @@ class AddressMover:
                 async with create_task_group() as tasks:
                     self.expiries = Expiries(tasks)
                     tasks.start_soon(self._queue.run)
-                    tasks.start_soon(self._summary.run)
                     tasks.start_soon(self._run_silencing, tasks)
                     await self._run_assignments(tasks)
 
@@ -150,7 +156,7 @@ class AddressMover:
     def begin(self, tenure: Tenure) -> None:
         """Assign the addresses of a group that this node leads from now on."""
         self._tenures[tenure.group] = tenure
-        self._add_to_summary(tenure, is_taking=True)
+        self._report_group(tenure, is_taking=True)
         for address in self._ready.get(tenure.group, ()):
             address.listeners.stop_waiting()  # they may still be closing, if a lease has lapsed and is back
         self._queue_for_assignment(tenure.group, self._ready.get(tenure.group, ()))
@@ -158,7 +164,7 @@ class AddressMover:
     def end(self, tenure: Tenure) -> None:
         """Silence the addresses of a tenure that has ended."""
         del self._tenures[tenure.group]
-        self._add_to_summary(tenure, is_taking=False)
+        self._report_group(tenure, is_taking=False)
         if tenure.group in self._ready or self._adopting:
             self._silencing.setdefault(tenure.group, {})[tenure] = Event()
             self._to_silence.append(tenure)
@@ -170,9 +176,9 @@ class AddressMover:
             with CancelScope(shield=True):  # bounded by the grace of each announcer
                 await next(iter(ended.values())).wait()
 
-    def _add_to_summary(self, tenure: Tenure, *, is_taking: bool) -> None:
+    def _report_group(self, tenure: Tenure, *, is_taking: bool) -> None:
         if len(self._ready) > sizes.FEW:
-            self._summary.add_group(tenure.group, is_taking=is_taking)
+            self._report(GroupQueued(tenure.group, is_taking=is_taking))
 
     # Assigning
 
@@ -216,7 +222,7 @@ class AddressMover:
             except Exception:  # a mistake in a plugin; its `announce` may still work
                 logger.exception("addresses cannot be raised in one go")
         assigned = [(address, tenure) for address, tenure in assignments if address.assigned_in is tenure]
-        self._summary.add_addresses(len(assigned), began, is_taking=True)
+        self._report(BatchMoved(len(assigned), began, is_taking=True))
         with_listeners = ((address, tenure) for address, tenure in assigned if address.listeners.has_any)
         # Relaying starts last because it takes longest. Clients can already connect, and wait in the accept queues.
         async for address, tenure in in_turns(with_listeners):
@@ -300,7 +306,7 @@ class AddressMover:
                 logger.exception("addresses cannot be silenced in one go")
                 failed.add(announcer)
         if not failed:
-            self._summary.add_addresses(len(addresses), began, is_taking=False)
+            self._report(BatchMoved(len(addresses), began, is_taking=False))
         if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # a few lost ones go at once
             needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
             self._idle_until = max(self._idle_until, began + sizes.REST_SECONDS + needed)

@@ -7,13 +7,11 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from anyio import sleep_forever
-from attrs import Factory, field, frozen
+from attrs import field, frozen
 
 from kubevip._contract.calls import Event
-from kubevip._runtime.interruptions import Interruptions
-from kubevip._runtime.leadership.failovers import FailoverLog
 from kubevip._runtime.leadership.stalls import StallWatch
-from kubevip._runtime.unheld_groups import UnheldGroupsLog
+from kubevip._runtime.reports.interruptions import Interruptions
 from kubevip._runtime.work_queue import WorkQueue
 from kubevip.abc import SupportsHistory
 
@@ -21,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kubevip._contract.calls import Handover
+    from kubevip._runtime.reports.moves import MoveEvent, MoveObserver
     from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches
     from kubevip.status import HistoryRow
@@ -29,9 +28,10 @@ logger = logging.getLogger("kubevip.observe")
 
 
 class Observers:
-    """The observers that are open now, by instance name."""
+    """The observers that are open now, by instance name, and the core's own `move_observers`."""
 
     def __init__(self) -> None:
+        self.move_observers: Sequence[MoveObserver] = ()
         self._observers: dict[str, Observer] = {}
 
     async def follow(self, name: str, observer: Observer) -> None:
@@ -45,6 +45,11 @@ class Observers:
     def history(self) -> Sequence[HistoryRow]:
         """Return the records of the observer that keeps the history; none if no such observer is open."""
         return next((it.history() for it in self._observers.values() if isinstance(it, SupportsHistory)), ())
+
+    def report_move(self, event: MoveEvent) -> None:
+        """Send an event to the core's own observers."""
+        for observer in self.move_observers:
+            observer.notify(event)
 
     def notify(self, name: str, message: str, **fields: object) -> None:
         """Send an event to all observers; log and ignore their exceptions."""
@@ -67,14 +72,6 @@ class Context:
     rng: Random
     """Seeded in tests."""
     queue: WorkQueue = field(factory=WorkQueue)
-    unheld_groups: UnheldGroupsLog = field(
-        default=Factory(
-            lambda self: UnheldGroupsLog(self.store.addresses, self.store.node, self.observers.notify), takes_self=True
-        )
-    )
-    failovers: FailoverLog = field(
-        default=Factory(lambda self: FailoverLog(self.store.node, self.observers.notify), takes_self=True)
-    )
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
     """The previous version's handover to each instance, by kind and name, until that instance is open."""
     adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])

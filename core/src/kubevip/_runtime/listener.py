@@ -15,7 +15,7 @@ SERVING  `_serving`      READY    the tenure ends; without standby to WAITING   
 any                      DOWN     the proxy raises, or refuses to listen         `_failed`
 DOWN     `_is_down`      WAITING  a pause has passed; the flag stays until open  `supervise`
 any                      LEAVING  the listener is no longer wanted               the owner: `leave`
-LEAVING  `_is_leaving`   (gone)   the connections have ended, or their drain     the proxy; the owner's `cut` hastens
+LEAVING  `is_leaving`    (gone)   the connections have ended, or their drain     the proxy; the owner's `cut` hastens
 
 `edit` changes no state. If the proxy cannot take an edit, the owner lets this task leave, and starts another.
 """
@@ -25,17 +25,17 @@ from __future__ import annotations
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import CancelScope, Event, current_time
 from attrs import evolve
 
 from kubevip._contract.backend_check import BackendCheck
 from kubevip._contract.calls import Listener
-from kubevip._contract.health import Health, Level, ListenerHealth
-from kubevip._contract.snapshot import ListenerStatus
+from kubevip._contract.health import Health, ListenerHealth
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
+from kubevip._runtime.reports.listeners import ListenerReports
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsEdits, SupportsQuickClose, SupportsStandby
@@ -53,19 +53,21 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.listener")
 
-#: How much later other nodes may notice a fault that affects all nodes, in addition to one check of the backends.
-SETTLE_SECONDS = 2.0
-
 
 def socket_of(balancer: LoadBalancer) -> str:
     """Name a load balancer's socket on its address. An edit in place may change the name, but never this."""
     return f"{balancer.port}/{balancer.protocol} by {balancer.proxy}"
 
 
-def _format_host(address: IPAddress | None) -> str:
-    if address is None:
-        return "*"
-    return f"[{address}]" if address.version == 6 else str(address)
+def _has_other_backends(backends: tuple[Backend, ...], balancer: LoadBalancer) -> bool:
+    return balancer.backends is not backends
+
+
+class _Drain(NamedTuple):
+    """The open connections of a listener that is leaving, and when they have to end."""
+
+    serving: Serving
+    until: float
 
 
 class ListenerTask:
@@ -84,26 +86,32 @@ class ListenerTask:
         report: Callable[[Health], None] = lambda health: None,
     ) -> None:
         self.settled = Event()
-        self._backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
-        self._is_bound = address is not None
-        address = address or balancer.own_address
-        self._balancer = balancer
-        self._address = address
+        self._balancers = Latest(balancer)
+        self._vip_address = address
         self._proxy = proxy
-        self._store = context.store
-        self._rng = context.rng
-        self._report_health = report
-        self._on = f"{_format_host(address)}:{balancer.port}"
+        self._context = context
+        self._reports = ListenerReports(self._balancers, self._address, context.store, report)
         self._scope = CancelScope()
         self._tenures: Slot[Tenure] = Slot()
         self._standby: Standby | None = None
         self._serving: Serving | None = None
-        self._draining: Serving | None = None
-        self._drains_until = -math.inf
-        self._health = ListenerHealth()
+        self._drain: _Drain | None = None
         self._listen_error: ProxyError | None = None
-        self._broken = CancelScope()
-        self._is_down = self._is_relaying = self._is_leaving = False
+        self._standby_scope = CancelScope()  # cancelled when the standby cannot listen
+        self._is_down = False
+        self._is_relaying = False
+
+    @property
+    def _balancer(self) -> LoadBalancer:
+        return self._balancers.value
+
+    @property
+    def _is_bound(self) -> bool:
+        return self._vip_address is not None
+
+    @property
+    def _address(self) -> IPAddress | None:
+        return self._vip_address or self._balancer.own_address
 
     @property
     def _tenure(self) -> Tenure | None:
@@ -120,11 +128,16 @@ class ListenerTask:
         return self._standby is not None
 
     @property
+    def is_leaving(self) -> bool:
+        """Whether `leave` was called."""
+        return self._scope.cancel_called
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the listener does not listen, although neither it nor its proxy has failed."""
         if self._serving is not None or self._is_down:
             return False
-        proxy = self._store.services.get(("proxy", self._balancer.proxy))
+        proxy = self._context.store.services.get(("proxy", self._balancer.proxy))
         return proxy is None or not proxy.problem
 
     async def run(self) -> None:
@@ -133,13 +146,13 @@ class ListenerTask:
         try:
             with self._scope:
                 await supervise(
-                    f"listener {self._balancer.name!r} on {self._on}",
+                    f"listener {self._balancer.name!r} on {self._reports.endpoint}",
                     lambda: self._proxy.while_filled(serve),
                     failed=self._failed,
-                    rng=self._rng,
+                    rng=self._context.rng,
                 )
         finally:
-            self._remove_status()
+            self._reports.remove_status()
 
     def edit(self, balancer: LoadBalancer) -> bool:
         """Apply the edited `balancer` to the running listener; return False if the edit needs a restart."""
@@ -150,11 +163,11 @@ class ListenerTask:
         if evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=()):
             if not supports(active, SupportsEdits) or not active.edit(self._listener(balancer, self._tenure)):
                 return False
-            self._remove_status()  # its row in the status has the old name
-            self._balancer = balancer
-            self._report(self._health)
-        self._balancer = balancer
-        self._backends.set(balancer.backends)
+            self._reports.remove_status()  # its row in the status has the old name
+            self._balancers.set(balancer)
+            self._report(self._reports.proxy_health)
+        else:
+            self._balancers.set(balancer)
         return True
 
     def leave(self, max_drain_seconds: float = math.inf) -> None:
@@ -162,27 +175,26 @@ class ListenerTask:
 
         The listener reports nothing after this call, because a new listener with the same name may start meanwhile.
         """
-        self._remove_status()
-        self._is_leaving = True
-        self._draining = self._standby if self._serving is None else self._serving
-        drain_seconds = min(self._balancer.drain_seconds, max_drain_seconds)
-        self._drains_until = current_time() + drain_seconds
-        if self._draining is not None:
-            self._draining.set_drain(drain_seconds)
+        self._reports.close()
+        active = self._standby if self._serving is None else self._serving
+        if active is not None:
+            drain_seconds = min(self._balancer.drain_seconds, max_drain_seconds)
+            self._drain = _Drain(active, until=current_time() + drain_seconds)
+            active.set_drain(drain_seconds)
         self._scope.cancel()
 
     def cut(self, max_drain_seconds: float = 0.0) -> None:
         """Shorten the drain of a leaving listener, because its address is withdrawn or the process stops."""
-        if self._draining is not None:
-            left = max(0.0, self._drains_until - current_time())
-            self._draining.set_drain(min(left, max_drain_seconds))
+        if self._drain is not None:
+            left = max(0.0, self._drain.until - current_time())
+            self._drain.serving.set_drain(min(left, max_drain_seconds))
 
     # Tenures
 
     def listen(self, tenure: Tenure) -> None:
         """Listen in `tenure`, at once if the listener is ready; `settled` is set when it listens or has failed."""
         self.settled = Event()
-        self._health = ListenerHealth()
+        self._reports.proxy_health = ListenerHealth()
         self._tenures.put(tenure)
         if self._standby is not None:
             self._listen_now(self._standby, tenure)
@@ -202,7 +214,7 @@ class ListenerTask:
         self._tenures.put(None)
         if self._standby is not None and self._serving is not None:
             self._serving = None
-            self._update_status(is_listening=False, health=ListenerHealth())
+            self._update_status(ListenerHealth())
             await self._standby.close()
         await self._tenures.unwound()
 
@@ -219,24 +231,24 @@ class ListenerTask:
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
         balancer = self._balancer
-        self._broken = CancelScope()
+        self._standby_scope = CancelScope()
         self._listen_error = None
-        self._health = ListenerHealth()
+        self._reports.proxy_health = ListenerHealth()
         async with proxy.stand_by(self._listener(balancer, None), self._report) as standby:
             self._standby = standby
             self._is_down = False
-            if not self._health.problem:  # the proxy may have reported one while it was entered
-                self._update_fitness("")
+            if not self._reports.proxy_health.problem:  # the proxy may have reported one while it was entered
+                self._reports.update_fitness("")
             try:
-                with self._broken:
-                    if (tenure := self._tenure) is not None:
-                        self._listen_now(standby, tenure)
+                with self._standby_scope:
+                    if self._tenure is not None:
+                        self._listen_now(standby, self._tenure)
                         if self._is_relaying:
                             self.relay()
                     await self._follow_backends(balancer.backends, standby)
             finally:
                 self._standby = self._serving = None
-                self._update_status(is_listening=False, health=ListenerHealth())
+                self._update_status(ListenerHealth())
         if self._listen_error is not None:
             raise self._listen_error
 
@@ -245,7 +257,7 @@ class ListenerTask:
             standby.listen(tenure)
         except ProxyError as error:
             self._listen_error = error
-            self._broken.cancel()
+            self._standby_scope.cancel()
             self._failed(error)
             return
         self._serving = standby
@@ -255,7 +267,7 @@ class ListenerTask:
 
     async def _serve(self, proxy: Proxy, tenure: Tenure | None) -> None:
         balancer = self._balancer
-        self._health = ListenerHealth()
+        self._reports.proxy_health = ListenerHealth()
         async with proxy.serve(self._listener(balancer, tenure), self._report) as serving:
             self._serving = serving
             self._is_down = False
@@ -264,17 +276,24 @@ class ListenerTask:
                 await self._follow_backends(balancer.backends, serving)
             finally:
                 self._serving = None
-                self._update_status(is_listening=False, health=ListenerHealth())
+                self._update_status(ListenerHealth())
 
     def _report_serving(self) -> None:
-        level = logging.DEBUG if self._is_bound and self._store.has_many_addresses else logging.INFO
-        logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
-        self._report(self._health)  # the proxy may have reported while it was entered
+        level = logging.DEBUG if self._is_bound and self._context.store.has_many_addresses else logging.INFO
+        logger.log(
+            level,
+            "serving listener=%r on=%s proxy=%s",
+            self._balancer.name,
+            self._reports.endpoint,
+            self._balancer.proxy,
+        )
+        self._report(self._reports.proxy_health)  # the proxy may have reported while it was entered
         self.settled.set()
 
     async def _follow_backends(self, backends: tuple[Backend, ...], serving: Serving) -> None:
         while True:
-            backends = await self._backends.wait_for_change(backends)
+            balancer = await self._balancers.wait_until(partial(_has_other_backends, backends))
+            backends = balancer.backends
             serving.set_backends(backends)
 
     def _listener(self, balancer: LoadBalancer, tenure: Tenure | None) -> Listener:
@@ -295,48 +314,23 @@ class ListenerTask:
     # Reporting
 
     def _report(self, health: ListenerHealth) -> None:
-        self._health = health
-        self._update_status(is_listening=self._serving is not None, health=health)
-        problem = health.problem
-        if not problem and health.shortfall:
-            problem = "no backend of some of its routes answers"
-        level = Level.FAILED if health.is_broken else Level.DEGRADED
-        self._update_fitness(problem, level, lost=health.is_unusable or health.shortfall)
+        """Receive a report of the proxy."""
+        self._reports.proxy_health = health
+        self._update_status(health, is_listening=self._serving is not None)
+        self._reports.report_proxy_health()
 
     def _failed(self, error: BaseException) -> None:
         self._is_down = True
         reason = describe_error(error)
-        self._update_status(is_listening=False, health=ListenerHealth(problem=reason))
+        self._update_status(ListenerHealth(problem=reason))
         # The failure counts as lost clients only if other nodes know whether they would fail, too. They cannot know
         # that if the proxy opens a bound listener only during a failover.
-        self._update_fitness(reason, lost=not self._is_bound or supports(self._proxy.content.value, SupportsStandby))
+        loses_clients = not self._is_bound or supports(self._proxy.content.value, SupportsStandby)
+        self._reports.update_fitness(reason, lost=loses_clients)
         self.settled.set()
 
-    def _update_fitness(self, problem: str, level: Level = Level.DEGRADED, *, lost: float = 0.0) -> None:
-        if not self._is_leaving:
-            check = self._balancer.health_check
-            seconds = SETTLE_SECONDS + (check.interval + check.timeout if isinstance(check, BackendCheck) else 0)
-            health = Health(level=level, reason=problem, shortfall=float(lost), settle_seconds=seconds if lost else 0.0)
-            self._report_health(health if problem else Health())
-
-    def _remove_status(self) -> None:
-        if not self._is_leaving:
-            self._store.listeners.remove((self._balancer.name, self._on))
-            self._store.touch()
-
-    def _update_status(self, *, is_listening: bool, health: ListenerHealth) -> None:
-        if self._is_leaving:
-            return
+    def _update_status(self, health: ListenerHealth, *, is_listening: bool = False) -> None:
         if self._is_bound and self._tenure is None and not (health.problem or health.warning):
-            self._remove_status()  # the address is on another node, and the listener is ready
-            return
-        check = self._balancer.health_check
-        self._store.listeners[self._balancer.name, self._on] = ListenerStatus(
-            name=self._balancer.name,
-            on=self._on,
-            proxy=self._balancer.proxy,
-            is_listening=is_listening,
-            health=health,
-            expect_healthy=check.expect_healthy if isinstance(check, BackendCheck) else None,
-        )
-        self._store.touch()
+            self._reports.remove_status()  # the address is on another node, and the listener is ready
+        else:
+            self._reports.update_status(health, is_listening=is_listening)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal
 from attrs import evolve, field, frozen
 
 from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._contract.desired import AgentItem, Backend, Group, Kind, LoadBalancer, NodeCheck, VirtualIP
+from kubevip._contract.desired import AgentItem, Group, LoadBalancer, NodeCheck, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ _STOP_ORDER = {"vip": 0, "listener": 0, "agent": 0, "group": 1, "check": 1, "ser
 def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
     """Yield all units that are to run."""
     for instance in resolved.instances:
-        yield service_key(instance.kind, instance.name), instance
+        yield ("service", instance.kind.value, instance.name), instance
     announcers: dict[str | None, set[str]] = {agent.group: set() for agent in resolved.agents}
     for vip in resolved.vips:
         announcers.setdefault(vip.group, set()).update(vip.announcers)
@@ -164,32 +164,14 @@ def find_renamed(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> dic
     return {gone[endpoint]: new[endpoint] for endpoint in gone.keys() & new.keys()}
 
 
-def backends_of(unit: Unit) -> Iterator[Backend]:
-    """Yield the backends of a unit's load balancers."""
-    if isinstance(unit, VipUnit | LoadBalancer):
-        for balancer in unit.balancers if isinstance(unit, VipUnit) else (unit,):
-            yield from balancer.backends
-
-
 def type_of(key: Key) -> str:
     """Return the type of a unit, such as "service" or "vip"."""
     return key[0]
 
 
-def name_of(key: Key) -> str:
-    """Return the name of a group, a virtual IP, a listener or an agent."""
-    _, name = key
-    return name
-
-
 def start_stage(key: Key) -> int:
     """Return the place of a unit in the order of starting."""
     return _START_ORDER[type_of(key)]
-
-
-def service_key(kind: Kind, name: str) -> Key:
-    """Return the key of an instance of a provider."""
-    return ("service", kind.value, name)
 
 
 class Units:
@@ -207,6 +189,11 @@ class Units:
     def vips_of(self, group: str) -> Collection[VirtualIP]:
         """Return the wanted virtual IPs of a group."""
         return self._vips.get(group, {}).values()
+
+    def election_of(self, group: str) -> str | None:
+        """Return the name of a group's election; None if the group is not wanted."""
+        unit = self.wanted.get(("group", group))
+        return unit.group.election if isinstance(unit, GroupUnit) else None
 
     def apply_resolved(self, resolved: Resolved) -> Iterator[Key]:
         """Replace `wanted` by the units of `resolved`; yield the keys of the units that may have changed.

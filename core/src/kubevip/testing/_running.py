@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from anyio import create_task_group, move_on_after
 from attrs import evolve, field, frozen
@@ -12,18 +11,16 @@ from attrs import evolve, field, frozen
 from kubevip._config.sources import Sources
 from kubevip._contract.desired import Desired, Instance, Kind, Section
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._daemon.status import status_of
+from kubevip._daemon.wiring import Core
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
-from kubevip._runtime.context import Context, Observers
-from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Provider
 from kubevip.testing._duty import plain_failures
 from kubevip.testing._fakes import make_host
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+    from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
     from pathlib import Path
 
     from kubevip._contract.calls import Feed, Host
@@ -65,12 +62,12 @@ class RunningApp:
     """A node that runs."""
 
     _desired: Latest[Desired] = field(alias="desired")
-    _board: StatusStore = field(alias="board")
+    _store: StatusStore = field(alias="board")
     _sources: Sources = field(alias="sources")
 
     def status(self) -> Snapshot:
         """Return the current status of all items."""
-        return self._board.snapshot()
+        return self._store.snapshot()
 
     def set(self, desired: Desired) -> None:
         """Replace the desired state."""
@@ -86,7 +83,7 @@ class RunningApp:
         :raises AssertionError: with the last status, when `test` accepts none within `seconds`.
         """
         with move_on_after(seconds):
-            return await self._board.published.wait_until(test)
+            return await self._store.published.wait_until(test)
         raise AssertionError(f"not within {seconds:g} s: {self.status()}")
 
 
@@ -134,42 +131,16 @@ async def running_app(
     )
     section = Section(provider=TEST_SOURCE)
     base = Desired(instances=(Instance(kind=Kind.SOURCE, name=TEST_SOURCE, section=section),))
-    store = StatusStore(node=node_name, instance="test")
-    notified = Observers()
-    followed = Sources(
-        base,
-        PluginRegistry([load_plugin(built_in()), plugin]),
-        status=store.published,
-        report=store.report_configuration,
-        notify=notified.notify,
-    )
-
-    def inside(kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:  # Any: the service is the plugin's
-        if kind is Kind.SOURCE:
-            return lambda source: followed.follow(name, source)
-        if kind is Kind.OBSERVER:
-            return lambda observer: notified.follow(name, observer)
-        return None
-
-    context = Context(store=store, observers=notified, rng=Random(seed))
 
     async def status() -> Mapping[str, object]:
-        services = {(kind.value, name): task.status() for kind, name, task in reconciler.services()}
-        return status_of(store.snapshot(), services, since=followed.since, refused=followed.refused)
+        return core.prepare_status(core.store.snapshot())()
 
-    host = evolve(
-        make_host(state_dir, node_name=node_name, seed=seed),
-        config_digest=lambda: store.config_digest,
-        status=status,
-        history=notified.history,
-    )
-    reconciler = Reconciler(host, context, inside=inside)
+    host = evolve(make_host(state_dir, node_name=node_name, seed=seed), status=status)
+    core = Core(base, PluginRegistry([load_plugin(built_in()), plugin]), host)
     with plain_failures():
         async with create_task_group() as tg:
-            tg.start_soon(store.run)
-            tg.start_soon(followed.run)
-            tg.start_soon(reconciler.run, followed.wanted)
-            await followed.has_published.wait()
-            await reconciler.applied.wait_until(lambda applied: applied is followed.wanted.value)
-            yield RunningApp(desired=wanted, board=store, sources=followed)
+            tg.start_soon(core.run)
+            await core.sources.has_published.wait()
+            await core.wait_until_applied()
+            yield RunningApp(desired=wanted, board=core.store, sources=core.sources)
             tg.cancel_scope.cancel()

@@ -1,1 +1,1 @@
-"""Watches what no item of the runtime reports: members, commands, pauses of the process, and certificates."""
+"""Writes the log lines and events about failovers, members, commands, pauses of the process, and certificates."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import to_thread
 from attrs import frozen
 
+from kubevip._contract.names import LOOK
 from kubevip.control import OFFLINE_COMMANDS_NAME
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, read_row
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.command")
 
 #: The verbs that change nothing, of the core and of plugins.
-_READING_VERBS = frozenset(("status", "groups", "process", "list", "look"))
+_READING_VERBS = frozenset(("status", "groups", "process", "list", LOOK))
 
 MAX_LENGTH = 300
 

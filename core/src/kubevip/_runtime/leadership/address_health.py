@@ -40,6 +40,28 @@ class Finding(NamedTuple):
 _HEALTHY = Health()
 
 
+class AddressFacts:
+    """Everything that decides the health of an address with this many announcers."""
+
+    def __init__(self, announcers: int) -> None:
+        self.is_prepared = False
+        """Whether every announcer is open, and has prepared the address."""
+        self.standby = [_HEALTHY] * announcers
+        """For each announcer, its report on the prepared address."""
+        self.held: list[Health | None] = [None] * announcers
+        """For each announcer, its last report in the current tenure."""
+        self.failure: Finding | None = None
+        """The failure of the address's task, until the address is prepared again."""
+        self.stall: Finding | None = None
+        """Set while the address neither comes up nor fails."""
+
+    def evaluate(self, *, is_exclusive: bool) -> Finding | None:
+        """Return the health apart from a stall; None while the announcers prepare the address."""
+        if self.failure is not None or not self.is_prepared:
+            return self.failure
+        return evaluate_address(self.standby, self.held, is_exclusive=is_exclusive)
+
+
 def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *, is_exclusive: bool) -> Finding:
     """Return the worst health of an address's announcers, with the largest `shortfall`. The first announcer wins ties.
 

@@ -18,6 +18,7 @@ from kubevip._contract.toolbox.sizes import FEW
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
+from kubevip._runtime.reports.moves import CandidacyEnded, HolderChanged, LeadershipEnded
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsFitness, SupportsReasons
 
@@ -117,11 +118,9 @@ class GroupTask:
         self._store = context.store
         self._observers = context.observers
         self._rng = context.rng
-        self._unheld_groups = context.unheld_groups
         self._queue = context.queue
         self._vips = vips
         self._stalls = context.stalls
-        self._failovers = context.failovers
         self._problem = ""
         self._following = ExitStack()
         self.is_stopping = False
@@ -155,7 +154,7 @@ class GroupTask:
                         if announcer.content.value is None:
                             await announcer.content.wait_until(lambda service: service is not None)
                     if not self._group.has_many_holders:
-                        self._unheld_groups.follow(self._group.name, None, self._why_nobody_leads)
+                        self._report_holder(None)
                     is_strict = self._group.has_many_holders or self._group.withdraws_when_unfit
                     if is_strict and fitness.pending_checks.value:  # clients would come to a node that may be unfit
                         with move_on_after(FIRST_ANSWER_SECONDS):
@@ -175,8 +174,7 @@ class GroupTask:
         finally:
             self._following.close()
             self._report_changes()
-            self._unheld_groups.forget(self._group.name)
-            self._failovers.forget(self._group.name)
+            self._observers.report_move(CandidacyEnded(self._group.name))
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
 
@@ -330,28 +328,39 @@ class GroupTask:
         self._store.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
-        """Pass the holder to the logs of failovers and of groups without a holder."""
+        """Report a change of leadership as a change of the holder."""
         holder = self._store.node if isinstance(now, Leading) else now.leader
         if isinstance(now, Following) and self._group.withdraws_when_unfit:
             holder = None  # see `_confirm_holders`
         if isinstance(before, Leading) and not self._state.fitness.is_drained.value:
-            self._failovers.note_loss(self._group.name, self._state.fitness.reason)
-        if holder is not None:
-            self._failovers.note_holder(self._group.name, holder, now.cause, withdraws=self._group.withdraws_when_unfit)
+            self._observers.report_move(LeadershipEnded(self._group.name, own_fault=self._state.fitness.reason))
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
-        self._unheld_groups.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
+        self._report_holder(holder, now.cause, is_lost=is_lost, why_left=why_left)
+
+    def _report_holder(
+        self, holder: str | None, cause: Cause | None = None, *, is_lost: bool = False, why_left: str = ""
+    ) -> None:
+        event = HolderChanged(
+            group=self._group.name,
+            holder=holder,
+            explain=self._why_nobody_leads,
+            cause=cause,
+            withdraws_when_unfit=self._group.withdraws_when_unfit,
+            is_lost=is_lost,
+            why_not_candidate=why_left,
+        )
+        self._observers.report_move(event)
 
     async def _confirm_holders(self) -> None:
-        """Pass another node to the logs as the holder when it has kept the group for a while, until cancelled."""
+        """Report another node as the holder when it has kept the group for a while, until cancelled."""
         leadership = self._state.campaign.leadership
         while True:
             now = leadership.value
             with move_on_after(CONFIRM_SECONDS) as waiting:
                 await leadership.wait_for_change(now)
             if waiting.cancelled_caught and isinstance(now, Following) and now.leader is not None:
-                self._failovers.note_holder(self._group.name, now.leader, now.cause, withdraws=True)
-                self._unheld_groups.follow(self._group.name, now.leader, self._why_nobody_leads)
+                self._report_holder(now.leader, now.cause)
             await leadership.wait_for_change(now)
 
     def _why_nobody_leads(self) -> str:

@@ -15,6 +15,7 @@ from anyio import Event, sleep
 from attrs import define
 
 from kubevip._contract.tenure import Cause
+from kubevip._runtime.reports.moves import AddressAnnounced, CandidacyEnded, HolderChanged, LeadershipEnded, MoveEvent
 from kubevip.status import list_some
 from kubevip.status._words import millis
 
@@ -69,13 +70,28 @@ class FailoverLog:
 
     def __init__(self, node: str, notify: Callable[..., None]) -> None:
         self._node = node
-        self._notify = notify
+        self._notify_plugins = notify
         self._holders: dict[str, str] = {}
         self._own_faults: dict[str, str] = {}
         self._batches: dict[Failover, _Batch] = {}
         self._taken: dict[str, _Batch] = {}  # the groups that this node has taken
         self._not_up: set[str] = set()  # those of them that have no address up yet
         self._changed = Event()
+
+    def notify(self, event: MoveEvent) -> None:
+        """Note an event of the runtime."""
+        match event:
+            case HolderChanged(holder=str(holder)):
+                self.note_holder(event.group, holder, event.cause, withdraws=event.withdraws_when_unfit)
+            case LeadershipEnded():
+                self.note_loss(event.group, event.own_fault)
+            case AddressAnnounced():
+                self.note_address(event.group, event.outage_ms)
+            case CandidacyEnded():
+                self._holders.pop(event.group, None)
+                self._own_faults.pop(event.group, None)
+            case _:
+                pass
 
     def note_loss(self, group: str, own_fault: str) -> None:
         """Note that this node no longer holds `group`; `own_fault` is the reason why it is less fit, if any."""
@@ -113,11 +129,6 @@ class FailoverLog:
             self._not_up.discard(group)
             self._changed.set()
 
-    def forget(self, group: str) -> None:
-        """Forget a group that is no longer configured."""
-        self._holders.pop(group, None)
-        self._own_faults.pop(group, None)
-
     async def run(self) -> None:
         """Log each failover when it is over, until cancelled; the last one is logged at the end."""
         try:
@@ -139,7 +150,7 @@ class FailoverLog:
             is_warning = failover.holder == self._node and not failover.is_planned
             label = "planned move" if failover.is_planned else "failover"
             logger.log(logging.WARNING if is_warning else logging.INFO, "%s: %s", label, message)
-            self._notify(
+            self._notify_plugins(
                 "move" if failover.is_planned else "failover",
                 message,
                 time=batch.time,

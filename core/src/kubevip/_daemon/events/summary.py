@@ -8,6 +8,7 @@ import math
 from anyio import Event, current_time, sleep
 
 from kubevip._contract.toolbox.sizes import FEW
+from kubevip._runtime.reports.moves import BatchMoved, GroupQueued, MoveEvent
 from kubevip.status import list_some
 
 logger = logging.getLogger("kubevip.takeover")
@@ -28,17 +29,15 @@ class Summary:
         self._ended = -math.inf
         self._has_more = Event()
 
-    def add_group(self, name: str, *, is_taking: bool) -> None:
-        """Note a group that this node leads now, or leads no longer."""
-        self._continue_failover(is_taking)
-        self._groups.append(name)
-
-    def add_addresses(self, count: int, began: float, *, is_taking: bool) -> None:
-        """Note that this many addresses were assigned, or silenced, between `began` and now."""
-        if count:
-            self._continue_failover(is_taking)
-            self._addresses = self._addresses + count
-            self._began = min(self._began, began)
+    def notify(self, event: MoveEvent) -> None:
+        """Add a group or a batch of addresses to the summary."""
+        if isinstance(event, GroupQueued):
+            self._continue_failover(event.is_taking)
+            self._groups.append(event.group)
+        elif isinstance(event, BatchMoved) and event.addresses:
+            self._continue_failover(event.is_taking)
+            self._addresses += event.addresses
+            self._began = min(self._began, event.began)
             self._ended = current_time()
 
     async def run(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from anyio import create_task_group, sleep
 
-from kubevip._runtime.unheld_groups import LOST_SECONDS, UNKNOWN_SECONDS, UnheldGroupsLog
+from kubevip._daemon.events.unheld_groups import LOST_SECONDS, UNKNOWN_SECONDS, UnheldGroupsLog
 
 pytestmark = pytest.mark.anyio
 

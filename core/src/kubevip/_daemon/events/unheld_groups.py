@@ -15,6 +15,7 @@ from anyio import Event, current_time, move_on_at, sleep
 from attrs import define, frozen
 
 from kubevip._contract.calls import ignore_event
+from kubevip._runtime.reports.moves import CandidacyEnded, HolderChanged, MoveEvent
 from kubevip.status import list_some
 
 if TYPE_CHECKING:
@@ -84,10 +85,17 @@ class UnheldGroupsLog:
     ) -> None:
         self._addresses_of = addresses_of
         self._node = node
-        self._notify = notify
+        self._notify_plugins = notify
         self._unheld: dict[str, _UnheldGroup] = {}
         self._recovered: defaultdict[Outcome, list[str]] = defaultdict(list)
         self._changed = Event()
+
+    def notify(self, event: MoveEvent) -> None:
+        """Note an event of the runtime."""
+        if isinstance(event, HolderChanged):
+            self.follow(event.group, event.holder, event.explain, is_lost=event.is_lost, cause=event.why_not_candidate)
+        elif isinstance(event, CandidacyEnded):
+            self.forget(event.group)
 
     def follow(
         self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
@@ -128,7 +136,7 @@ class UnheldGroupsLog:
                     level = logging.INFO if outcome.seconds is not None else logging.WARNING
                     message = describe(outcome, groups, addresses, self._node)
                     logger.log(level, "%s", message)
-                    self._notify("unheld", message, groups=tuple(groups), holder=outcome.holder)
+                    self._notify_plugins("unheld", message, groups=tuple(groups), holder=outcome.holder)
 
     def _take_due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
         """Yield the outcomes that are due for the log, each with its groups."""

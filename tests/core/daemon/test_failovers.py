@@ -9,7 +9,7 @@ from tests.core.runtime.node_rig import API
 from tests.core.testing.test_running_app import providing
 
 from kubevip import Cause, Desired, Following, Group
-from kubevip._runtime.leadership.failovers import FailoverLog
+from kubevip._daemon.events.failovers import FailoverLog
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
 pytestmark = pytest.mark.anyio

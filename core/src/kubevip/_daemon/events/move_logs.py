@@ -1,0 +1,45 @@
+"""Runs the observers that log how groups and addresses move between nodes."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, create_task_group
+
+from kubevip._daemon.events.failovers import FailoverLog
+from kubevip._daemon.events.summary import Summary
+from kubevip._daemon.events.unheld_groups import UnheldGroupsLog
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator
+
+    from kubevip._runtime.context import Observers
+    from kubevip._runtime.status_store import StatusStore
+
+
+@asynccontextmanager
+async def logging_moves(store: StatusStore, observers: Observers) -> AsyncGenerator[None]:
+    """Log failovers, groups without a holder, and summaries of large moves, while the body runs."""
+    failovers = FailoverLog(store.node, observers.notify)
+    unheld_groups = UnheldGroupsLog(store.addresses, store.node, observers.notify)
+    summary = Summary()
+    observers.move_observers = (failovers, unheld_groups, summary)
+
+    # The summary outlives a cancellation, because a stopping node still silences its addresses. The failover log must
+    # end at once instead: it writes its last event while the observer that keeps the history is still open.
+    summary_scope = CancelScope(shield=True)
+
+    async def summarize() -> None:
+        with summary_scope:
+            await summary.run()
+
+    async with create_task_group() as tg:
+        tg.start_soon(failovers.run)
+        tg.start_soon(unheld_groups.run)
+        tg.start_soon(summarize)
+        try:
+            yield
+        finally:
+            summary_scope.cancel()
+            tg.cancel_scope.cancel()

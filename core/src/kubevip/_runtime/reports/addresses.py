@@ -1,0 +1,161 @@
+"""Reports the state of one virtual IP to the status, the log, the observers, and the fitness of its group."""
+
+from __future__ import annotations
+
+import logging
+import time
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+from anyio import current_time
+from attrs import evolve
+
+from kubevip._contract.health import Health
+from kubevip._contract.snapshot import Outage, VipStatus
+from kubevip._runtime.leadership.address_health import Origin
+from kubevip._runtime.reports.moves import AddressAnnounced
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip._contract.desired import VirtualIP
+    from kubevip._contract.tenure import Tenure
+    from kubevip._runtime.context import Context
+    from kubevip._runtime.leadership.address_health import Finding
+    from kubevip._runtime.leadership.campaign import Campaign
+    from kubevip._runtime.leadership.fitness import Fitness
+
+logger = logging.getLogger("kubevip.vip")
+
+
+class AddressReports:
+    """Reports for one task of a virtual IP."""
+
+    def __init__(self, vip: VirtualIP, campaign: Campaign, fitness: Fitness, context: Context) -> None:
+        self.part = f"vip {vip.name}"
+        """The name of the address in the group's fitness."""
+        self.is_retired = False
+        """Whether the status and the fitness are left alone, because another task with the same name may own them."""
+        self._vip = vip
+        self._campaign = campaign
+        self._fitness = fitness
+        self._store = context.store
+        self._observers = context.observers
+        self._is_held = False
+        self._configured_at = current_time()
+        self._last_announced_in: Tenure | None = None
+        self.expect(vip)
+        self._update_status(is_held=False)
+
+    def expect(self, vip: VirtualIP) -> None:
+        """Make the address count for its group's fitness, with the settings of `vip`."""
+        self._fitness.expect(self.part, moves_group=vip.moves_group)
+
+    def close(self) -> None:
+        """Take the address out of its group's fitness, and retire."""
+        if not self.is_retired:
+            self._fitness.forget(self.part)
+        self.is_retired = True
+
+    def remove_status(self) -> None:
+        """Remove the address from the status."""
+        self._store.vips.remove(self._vip.name)
+        self._store.touch()
+
+    def is_held_in(self, tenure: Tenure) -> bool:
+        """Return whether the address was announced in `tenure`, and is still up."""
+        return self._is_held and self._last_announced_in is tenure
+
+    def report_announced(self, tenure: Tenure, announced_at: Sequence[float]) -> None:
+        """Report that the address is up; `announced_at` has the time at which each announcer was done."""
+        vip = self._vip
+        ends_outage = self._configured_at <= tenure.began_at and self._last_announced_in is not tenure
+        outage = _measure_outage(tenure, announced_at) if ends_outage else None
+        outage_ms = outage.parts if outage is not None else ()
+        if not self.is_retired:
+            why = tenure.cause.why if tenure.cause is not None else ""
+            row = self._store.vips[vip.name]
+            self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage or row.last_outage)
+            self._fitness.raised(self.part)
+        self._last_announced_in = tenure
+        self._campaign.flush_reports()
+        self._observers.report_move(AddressAnnounced(tenure.group, outage_ms))
+        self._log("announced vip=%s address=%s group=%s term=%d", vip.name, vip.address, tenure.group, tenure.term)
+        message = f"{vip.address} announced"
+        self._observers.notify("announced", message, vip=vip.name, group=tenure.group, outage_ms=outage_ms)
+        self._update_status(is_held=True)
+
+    def report_withdrawn(self) -> None:
+        """Report that the address is down, whether it has been up or not."""
+        if self._is_held:
+            self._campaign.flush_reports()
+            self._log("withdrawn vip=%s address=%s", self._vip.name, self._vip.address)
+            self._observers.notify("withdrawn", f"{self._vip.address} withdrawn", vip=self._vip.name)
+        self._update_status(is_held=False)
+        if not self.is_retired:
+            self._fitness.lowered(self.part)
+
+    def report_health(self, finding: Finding) -> None:
+        """Report the health of the address."""
+        if self.is_retired:
+            return
+        health, origin = finding
+        if origin is Origin.REPORTED:
+            self._fitness.report(self.part, health)
+        elif origin is Origin.STALLED:
+            self._fitness.report_stall(self.part, health.reason)
+        else:
+            self._fitness.refuse(self.part, health.reason, is_known_in_advance=origin is Origin.KNOWN_IN_ADVANCE)
+        self._update_status_health(health)
+
+    def report_listener(self, name: str, health: Health | None) -> None:
+        """Report the health of one of the address's listeners; None means that the listener is gone."""
+        if self.is_retired:
+            return
+        part = f"listener {name} of {self.part}"  # the load balancer may be bound to other addresses, too
+        if health is None:
+            self._fitness.forget(part)
+        else:
+            self._fitness.report(part, health, address=self.part)
+
+    def _log(self, message: str, *arguments: object) -> None:
+        """Log a line about this address; at DEBUG if there are many addresses, which share one line at INFO."""
+        logger.log(logging.DEBUG if self._store.has_many_addresses else logging.INFO, message, *arguments)
+
+    def _update_status_health(self, health: Health) -> None:
+        row = self._store.vips.get(self._vip.name)
+        if row is None or row.health == health:
+            return
+        self._store.vips[self._vip.name] = evolve(row, health=health)
+        self._store.touch()
+        if row.health.level is not health.level:
+            level = health.level.name.lower()
+            self._observers.notify("health", health.reason or "is well", vip=self._vip.name, level=level)
+
+    def _update_status(self, *, is_held: bool) -> None:
+        self._is_held = is_held
+        if self.is_retired:
+            return
+        row = self._store.vips.get(self._vip.name)
+        self._store.vips[self._vip.name] = VipStatus(
+            name=self._vip.name,
+            address=self._vip.address,
+            group=self._vip.group,
+            is_held=is_held,
+            held_since=time.time() if is_held else None,  # noqa: TID251 -- shown to people, decides nothing
+            why=row.why if row is not None and is_held else "",
+            last_outage=row.last_outage if row is not None else None,
+            health=row.health if row is not None else Health(),
+        )
+        self._store.touch()
+
+
+def _measure_outage(tenure: Tenure, announced_at: Sequence[float]) -> Outage | None:
+    """Return how long the address had no holder, by phase; None if the election does not know since when."""
+    cause = tenure.cause
+    if cause is None or cause.silent_since is None or not announced_at:
+        return None
+    candidate_at = cause.silent_since if cause.stood_at is None else cause.stood_at
+    times = (cause.silent_since, candidate_at, tenure.began_at, announced_at[0], announced_at[-1])
+    parts = tuple(1000 * max(after - before, 0.0) for before, after in pairwise(times))
+    return Outage(milliseconds=sum(parts), parts=parts, how="")

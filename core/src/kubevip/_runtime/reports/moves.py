@@ -1,0 +1,74 @@
+"""The events that the runtime reports while groups and addresses move between nodes.
+
+Only the core's own observers get these events (`_daemon/events`), and turn them into log lines and into the events that
+plugins see. The events are tuples, because a large failover reports thousands of them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kubevip._contract.tenure import Cause
+
+
+class HolderChanged(NamedTuple):
+    """The holder of a group has changed; `holder` is None if this node knows of no holder."""
+
+    group: str
+    holder: str | None
+    explain: Callable[[], str]
+    """Returns why no holder is known."""
+    cause: Cause | None = None
+    withdraws_when_unfit: bool = False
+    is_lost: bool = False
+    """Whether this node held the group until now, and did not mean to give it away."""
+    why_not_candidate: str = ""
+    """Why this node has ended its candidacy, if it has."""
+
+
+class LeadershipEnded(NamedTuple):
+    """This node, which is not drained, no longer leads a group; `own_fault` is why it is less fit, if it is."""
+
+    group: str
+    own_fault: str
+
+
+class CandidacyEnded(NamedTuple):
+    """This node no longer takes part in the election of a group."""
+
+    group: str
+
+
+class AddressAnnounced(NamedTuple):
+    """An address of a group is up on this node; `outage_ms` has the phases of its outage, if there was one."""
+
+    group: str
+    outage_ms: tuple[float, ...]
+
+
+class GroupQueued(NamedTuple):
+    """On a node with many groups, the addresses of one group are about to be assigned, or silenced."""
+
+    group: str
+    is_taking: bool
+
+
+class BatchMoved(NamedTuple):
+    """Some addresses were assigned, or silenced, between `began` and now."""
+
+    addresses: int
+    began: float
+    is_taking: bool
+
+
+MoveEvent = HolderChanged | LeadershipEnded | CandidacyEnded | AddressAnnounced | GroupQueued | BatchMoved
+
+
+class MoveObserver(Protocol):
+    """Receives the events of this module."""
+
+    def notify(self, event: MoveEvent) -> None:
+        """Receive `event`. Must not block or raise."""
