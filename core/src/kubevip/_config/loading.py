@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from anyio.from_thread import start_blocking_portal
 from attrs import evolve, frozen
 
 from kubevip._config.structuring.structure import structure
@@ -18,7 +19,7 @@ from kubevip.abc import SupportsLoad
 from kubevip.errors import ConfigError, UnknownNodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from kubevip._config.options import Options
@@ -100,7 +101,8 @@ def load(options: Options, registry: PluginRegistry) -> Loaded:
     if not base.instances:
         return Loaded(base=base, file=Desired())
     section = base.instances[0].section
-    if (provider := registry.provider(Kind.SOURCE, FILE_SOURCE)) is None:
+    provider = registry.provider(Kind.SOURCE, FILE_SOURCE)
+    if provider is None:
         raise ConfigError([section.places.problem(registry.why_missing(Kind.SOURCE, FILE_SOURCE))])
     host = Host(
         node_name="",
@@ -109,39 +111,26 @@ def load(options: Options, registry: PluginRegistry) -> Loaded:
         rng=Random(0),
         will=lambda order, function, payload: None,
     )
-    file = _run_without_event_loop(_read_file(provider, section, host))
+    file = _read_file(provider, section, host)
     return Loaded(base=base, file=file, origin=str(options.config))
 
 
-async def _read_file(provider: AnyProvider, section: Section, host: Host) -> Desired:
-    """Open the file source, and return its snapshot together with the problems of the file."""
-    async with provider.open(structure(section, provider.config), host) as source:
+def _read_file(provider: AnyProvider, section: Section, host: Host) -> Desired:
+    """Open the file source, and return its snapshot together with the problems of the file.
+
+    Opening a provider needs an event loop. That loop gets a thread of its own, because the caller may block another.
+    """
+    opening = provider.open(structure(section, provider.config), host)
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(opening) as source:
         if not isinstance(source, SupportsLoad):
             raise ConfigError([section.places.problem(f"source {FILE_SOURCE!r} cannot be read before it runs")])
         try:
             desired, warnings = source.load()
-            desired = evolve(desired, problems=warnings)
         except ConfigError as error:
             if error.rest is None:
                 raise
-            desired = error.rest
-    return desired
-
-
-def _run_without_event_loop(coroutine: Coroutine[Any, Any, Desired]) -> Desired:
-    """Run a coroutine that never waits, and return its result.
-
-    `Provider.open` is asynchronous, although the file source never waits. `anyio.run` cannot be used, because some
-    callers already run in an event loop, and because importing asyncio would make each command a tenth slower.
-    """
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        result: Desired = end.value
-        return result
-    finally:
-        coroutine.close()
-    raise RuntimeError(f"the source {FILE_SOURCE!r} waits for something when it is opened")
+            return error.rest
+        return evolve(desired, problems=warnings)
 
 
 def node_name(options: Options, *, node_name: str | None, members: Sequence[Member], machine: Machine) -> str:

@@ -24,6 +24,7 @@ from kubevip._contract.scalars import Duration, IPAddress, Port
 MAX_SHOWN_LENGTH = 60
 
 SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_LEADING_ZERO = re.compile(r"(?:^|[:.])0[0-9]{1,2}\.[0-9.]+$|\.0[0-9]{1,2}$")  # in an IPv4 address
 _DURATION = re.compile(r"(?:[0-9]{1,9}(?:\.[0-9]{1,9})?(?:us|ms|s|m|h))+")
 _DURATION_PART = re.compile(r"([0-9.]+)(us|ms|s|m|h)")
 
@@ -136,8 +137,8 @@ def parse_address(value: object, wanted: Any = IPAddress) -> Any:  # Any: a type
         raise Unexpected(phrase(wanted), value, "without a zone id")
     try:
         address = ip_address(value)
-    except ValueError as error:
-        leading_zeros = "leading zeros" in str(error).lower()
+    except ValueError:
+        leading_zeros = _LEADING_ZERO.search(value)
         raise Unexpected(phrase(wanted), value, "leading zeros are ambiguous" if leading_zeros else "") from None
     if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         raise Unexpected(phrase(wanted), value, f"write it as {address.ipv4_mapped}")

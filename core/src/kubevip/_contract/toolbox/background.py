@@ -33,6 +33,12 @@ async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None =
 
 
 def _run_with_pauses(work: Callable[[], T]) -> T:
+    """Return `work()`, and pause it every few milliseconds while the process runs in real time.
+
+    A trace function makes the pauses, because nothing else can interrupt a Python thread: signal handlers run in the
+    main thread only, and `work` is often code of a library or a plugin, such as the YAML parser, that calls nothing of
+    ours. A child process cannot do the work either, because its input and result include functions of plugins.
+    """
     pause_at = time.monotonic() + _WORK_SECONDS
 
     def pause_when_due(frame: object, event: str, argument: object) -> None:
@@ -56,7 +62,8 @@ def _follow_main_thread() -> bool:
     if sys.platform == "linux":
         with suppress(OSError):
             main = os.getpid()
-            if (priority := os.sched_getparam(main)) != os.sched_getparam(0):
+            priority = os.sched_getparam(main)
+            if priority != os.sched_getparam(0):
                 os.sched_setscheduler(0, os.sched_getscheduler(main), priority)
             return priority.sched_priority > 0
     return False
