@@ -615,13 +615,13 @@ async def test_check_accepts_a_good_health_check() -> None:
 @pytest.mark.parametrize(
     ("broken", "message"),
     [
-        ("gloomy", "the target is well, and it said"),
-        ("blind", "says whether the target is well.* the target is ill, and it said"),
+        ("gloomy", "the target is healthy, and it said"),
+        ("blind", "says whether the target is healthy.* the target is unhealthy, and it said"),
         ("raises", "it raised KubevipError: refused"),
         ("mute", "did not say why"),
         ("wordy", "more than one line"),
         ("sleepy", "no answer within 5 s"),
-        ("hasty", "the target is silent, and it returned"),
+        ("hasty", "it returned although the target does not respond"),
         ("stubborn", "so it ends when it is cancelled.* when cancelled"),
     ],
 )

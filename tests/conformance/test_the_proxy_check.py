@@ -220,7 +220,7 @@ async def test_check_accepts_a_good_proxy() -> None:
         ("never drains", r"duty 2 .* was answered by '', not drained"),
         ("ignores drain", r"duty 2 .* set_drain\(0.5\) with an open connection"),
         ("goes on listening", r"duty 2 .* still accepts connections"),
-        ("no freebind", r"duty 1 .* 192.0.2.1, which is on no device yet"),
+        ("no freebind", r"duty 1 .* 192.0.2.1, which is on no interface yet"),
         ("raises what it gets", r"duty 3 .* does not name 127.0.0.1"),
         ("asks no tenure", r"duty 1 .* in a tenure that was over"),
     ],

@@ -242,7 +242,7 @@ def test_paused_holder_announces_nothing_when_it_resumes(machines):
         eventually(lambda: "n1" not in machines.holders(), "the end of n1's tenure")
         assert GUEST_MAC not in announcers()[before:]
         machines.wait_until_served(6443, 80)
-    eventually(lambda: systemd_says(machines).startswith("stands by for n"), "the line of systemctl status")
+    eventually(lambda: systemd_says(machines).startswith("standby for n"), "the line of systemctl status")
 
 
 def test_saved_firewall_loads_and_survives_a_reboot(machines):

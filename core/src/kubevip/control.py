@@ -32,7 +32,7 @@ SOCKET_NAME = "control.sock"  #: The socket's name in the state directory.
 OFFLINE_COMMANDS_NAME = "offline-commands.jsonl"  #: The file of `Client.record_offline_command`.
 REQUEST_LIMIT = 1 << 16  # bytes of one request
 ANSWER_LIMIT = 1 << 24  # bytes of one answer; the status of ten thousand addresses takes some three million
-TIMEOUT_SECONDS = 75.0  # longer than a daemon takes over a request
+TIMEOUT_SECONDS = 75.0  # longer than a daemon may need for a request
 _MIN_SILENCE_SECONDS = 0.1  # the shortest silence after which a daemon counts as hung
 _WARN_AFTER_SECONDS = 10.0  # then `follow` warns that the group is missing, because its name may be misspelt
 _PATH_LIMIT = 107  # bytes that sockaddr_un has for a path, its end not counted (unix(7))
@@ -65,7 +65,7 @@ class Client:
 
         :param target: kind and name of the instance that is to answer, ("election", "raft"); None: the daemon itself.
         :raises NoDaemonError: when no daemon answers in time.
-        :raises NotPermittedError: when this user may not speak to the daemon.
+        :raises NotPermittedError: when this user may not connect to the daemon.
         :raises ControlError: when the daemon refuses, with its own message, or when its answer is malformed.
         """
         message: dict[str, object] = {"verb": verb, "args": dict(args or {}), "user": _find_user()}
@@ -118,10 +118,10 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
     """Yield the daemon's groups by name, or only `group`: after each change, and at least once a second. Blocks.
 
     `is_leading` says that this node holds the group: it leads, and an address of the group is up. No group is yielded
-    while the daemon is away, or is silent beyond its lease.
+    while the daemon is down, or has not answered within its lease.
 
     :param place: the state directory.
-    :raises NotPermittedError: when this user may not speak to the daemon.
+    :raises NotPermittedError: when this user may not connect to the daemon.
     :raises ControlError: when the daemon is too old for this.
     """
     held = dict[str, int]()
@@ -259,7 +259,8 @@ def _result(line: bytes) -> object:
         raise ControlError(f"the daemon's answer is not JSON: {exc}") from exc
     if isinstance(answer, dict):
         fields = cast("dict[str, object]", answer)
-        if isinstance(text := fields.get("error"), str):
+        text = fields.get("error")
+        if isinstance(text, str):
             raise ControlError(text)
         if "result" in fields:
             return fields["result"]

@@ -1,7 +1,7 @@
 """The errors that kubevip raises on purpose.
 
-A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and translates its
-libraries' errors at its own edge. The core restarts a failed task after a growing pause, unless the error is also
+A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and converts its
+libraries' errors into these. The core restarts a failed task after a growing pause, unless the error is also
 `Permanent`.
 """
 
@@ -48,7 +48,7 @@ class ConfigError(Permanent, KubevipError):
 
 
 class UnknownNodeError(Awaited, ConfigError):
-    """This machine is none of the members of the configuration, as long as it has none of their addresses."""
+    """This machine is not a member yet, because it has none of the members' addresses."""
 
 
 class PluginError(Permanent, KubevipError):
@@ -108,7 +108,8 @@ def how_to_install(*extras: str) -> str:
         distribution = metadata.distribution("kubevip")
     except metadata.PackageNotFoundError:
         return f"{program} '{wanted}'"
-    if (installer := (distribution.read_text("INSTALLER") or "").strip()) == "dpkg":
+    installer = (distribution.read_text("INSTALLER") or "").strip()
+    if installer == "dpkg":
         return f"make deb EXTRAS={','.join(extras)}, and install that package"
     if installer == "uv":
         program = f"uv pip install --python {sys.executable}"

@@ -255,7 +255,7 @@ def test_status_names_the_members_that_it_waits_for() -> None:
         },
     }
     line = (
-        "no majority, so this node holds no address: 1 more member is needed of "
+        "no quorum, so this node holds no address: 1 more member is needed of "
         "n1 at 192.168.0.70:10000 (wrong CA), n3 at 192.168.0.72:10000 (refused)"
     )
     assert render(status).splitlines()[1] == line
@@ -359,7 +359,7 @@ def test_node_is_not_ready_when_it_waits() -> None:
     }
     status = status_of(evolve(SNAPSHOT, services=(*SNAPSHOT.services, closed)), {("election", "raft"): waiting})
     assert unready(status) == [
-        "no majority, so this node holds no address: 1 more member is needed of n2 at 192.0.2.2:10000 (no answer)",
+        "no quorum, so this node holds no address: 1 more member is needed of n2 at 192.0.2.2:10000 (no answer)",
         "proxy tcp is waiting: no right",
     ]
 

@@ -277,7 +277,7 @@ async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
             await _read_again(sources, is_refused=True)
             errors = list(dict.fromkeys(it.getMessage() for it in caplog.records if it.levelno == logging.ERROR))
             assert errors[:-1] == [f"{file}:{problem}" for problem in problems]
-            assert errors[-1].endswith("the previous configuration stays in force")
+            assert errors[-1].endswith("the previous configuration stays in effect")
             assert sources.wanted.value == running
             file.write_text(GOOD)
             await _read_again(sources, is_refused=False)

@@ -154,7 +154,7 @@ async def test_snapshot_changes_nothing_when_it_says_nothing_new(rig: Rig, caplo
         await rig.publish(first, evolve(ONE))
         assert rig.sources.wanted.value is before
         assert [record.getMessage() for record in caplog.records] == [
-            "configuration in force source=first digest=0123abcd"
+            "configuration in effect source=first digest=0123abcd"
         ]
         tg.cancel_scope.cancel()
 
@@ -171,7 +171,7 @@ async def test_refusal_is_shown_until_a_good_snapshot_follows(rig: Rig, caplog: 
         assert rig.refused() == (BROKEN,)
         assert caplog.messages == [
             "config.yaml:3: expected a mapping",
-            "config.yaml is refused: the previous configuration stays in force",
+            "config.yaml is refused: the previous configuration stays in effect",
         ]
         await rig.publish(first, ONE)  # mended: the same as before
         assert rig.refused() == ()
@@ -280,7 +280,7 @@ async def test_sources_log_a_change_only_when_a_person_made_it(caplog: pytest.Lo
         assert caplog.messages[before:] == []
         first.publish(wanted(9, digest="a" * 8))
         await sleep(1)
-        assert "configuration in force source=first digest=0123abcd" in caplog.messages[before:]
+        assert "configuration in effect source=first digest=0123abcd" in caplog.messages[before:]
         assert rig.sources.since is not None
         tg.cancel_scope.cancel()
 
@@ -290,7 +290,7 @@ async def test_source_need_not_repeat_what_was_loaded(caplog: pytest.LogCaptureF
     rig = Rig(loaded={"first": ONE})
     assert rig.sources.has_published.is_set()
     assert rig.wanted == [("api", 1)]
-    assert caplog.messages == ["configuration in force source=first digest=0123abcd"]
+    assert caplog.messages == ["configuration in effect source=first digest=0123abcd"]
     async with create_task_group() as tg:
         first, second = await rig.start(tg)
         assert (first.known, second.known) == ("0123abcd", "")

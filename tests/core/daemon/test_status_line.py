@@ -25,9 +25,9 @@ def line_of(**fields) -> str:
     [
         ({}, "holds no address"),
         ({"vips": (HERE, THERE)}, "holds api (192.0.2.75)"),
-        ({"vips": (THERE,)}, "stands by for n2"),
+        ({"vips": (THERE,)}, "standby for n2"),
         ({"vips": (HERE,) * 1000}, f"holds {', '.join(['api (192.0.2.75)'] * 3)} and 997 more"),
-        ({"vips": (THERE,), "problems": ("line 3: wrong",)}, "stands by for n2; problem: line 3: wrong"),
+        ({"vips": (THERE,), "problems": ("line 3: wrong",)}, "standby for n2; problem: line 3: wrong"),
         (
             {"problems": ("line 3: wrong",), "listeners": (ListenerRow(name="web", on="*:80", problem="taken"),)},
             "holds no address; 2 problems, first: listener web on *:80: taken",

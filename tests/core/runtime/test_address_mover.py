@@ -110,7 +110,9 @@ async def test_addresses_are_raised_in_one_go_before_their_turns(groups: int, ca
         words = rig.record.words
         assert words[0] == f"raise {COUNT} of {groups}"
         assert sorted(words[1:]) == sorted(f"announce v{number}" for number in range(COUNT))
-        assert [message for message in caplog.messages if "raised" in message] == [f"raised {COUNT} addresses in 10 ms"]
+        assert [message for message in caplog.messages if "assigned" in message] == [
+            f"assigned {COUNT} addresses in 10 ms"
+        ]
 
 
 async def test_takeover_in_parts_has_two_lines_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
@@ -127,7 +129,7 @@ async def test_takeover_in_parts_has_two_lines_in_the_log(caplog: pytest.LogCapt
         await sleep(1)
         assert caplog.messages == [
             "leading groups g0, g1, g10 and 47 more",
-            "raised 50 addresses in 50 ms",
+            "assigned 50 addresses in 50 ms",
             "no longer leading groups g0, g1, g10 and 47 more",
             "silenced 50 addresses in 0 ms",
         ]
@@ -247,7 +249,7 @@ async def test_failed_batch_leaves_addresses_to_their_tasks(caplog: pytest.LogCa
         rig.lead()
         await sleep(1)
         assert len(rig.record.words) == COUNT
-    assert "addresses cannot be raised in one go" in caplog.messages
+    assert "an announcer failed to assign a batch of addresses" in caplog.messages
 
 
 async def test_leadership_that_ends_early_leaves_no_address() -> None:

@@ -181,7 +181,7 @@ async def of_two() -> AsyncGenerator[Fitness]:
 
 async def test_node_is_partly_fit_when_one_of_two_addresses_fails() -> None:
     async with of_two() as fitness:
-        fitness.raised("vip api")
+        fitness.note_up("vip api")
         fitness.report("vip api", FAILED)
         assert (fitness.value.value, fitness.reason) == (PARTLY_FIT, "vip api: failed")
 
@@ -255,7 +255,7 @@ async def test_address_that_is_up_counts_at_once() -> None:
         fitness.report("vip api", Health())
         await sleep(10)
         assert fitness.value.value == 50
-        fitness.raised("vip api")
+        fitness.note_up("vip api")
         await sleep(0.1)
         assert fitness.value.value == 100
 
@@ -267,10 +267,10 @@ async def test_address_that_was_up_for_a_while_is_forgiven(up_seconds: float, wa
             fitness.refuse("vip api", "in use", is_known_in_advance=False)
             fitness.report("vip api", Health())
             await seconds_until_fit(fitness)
-        fitness.raised("vip api")
+        fitness.note_up("vip api")
         await sleep(up_seconds)
         fitness.report("vip api", FAILED)
-        fitness.lowered("vip api")
+        fitness.note_down("vip api")
         fitness.report("vip api", Health())
         assert round(await seconds_until_fit(fitness)) == waits
 
@@ -292,7 +292,7 @@ async def test_fitness_is_the_worst_within_the_rise_time(
             fitness.report("vip api", health)
             await sleep(seconds + 0.0005)  # past a rise that is due at this very instant, whichever task runs first
             since = current_time() - RISE_SECONDS
-            # the report in force at the start of the window, and all reports within it
+            # the report in effect at the start of the window, and all reports within it
             recent = [health for at, health in told if at > since + 0.001]
             before = [health for at, health in told if at <= since + 0.001]
             expected = min((*recent, *before[-1:]), key=lambda health: health.level).level

@@ -24,7 +24,7 @@ NO_BACKENDS = Health(level=Level.DEGRADED, reason="no backend answers", shortfal
 FACTS = {
     "api is wanted": lambda it, tenure: it.expect("vip api"),
     "web is wanted": lambda it, tenure: it.expect("vip web"),
-    "api is up": lambda it, tenure: it.raised("vip api"),
+    "api is up": lambda it, tenure: it.note_up("vip api"),
     "api is gone": lambda it, tenure: it.report("vip api", GONE),
     "web is gone": lambda it, tenure: it.report("vip web", GONE),
     "web is in use": lambda it, tenure: it.refuse("vip web", "in use", is_known_in_advance=False),

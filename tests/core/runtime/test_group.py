@@ -12,7 +12,7 @@ from anyio import create_task_group, sleep
 
 from kubevip import Candidacy, Event, Group, Health, Leading, Level
 from kubevip._runtime.context import Context, Observers
-from kubevip._runtime.leadership.group import ASIDE_SECONDS, GroupState, GroupTask
+from kubevip._runtime.leadership.group import STEP_DOWN_SECONDS, GroupState, GroupTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Announcer, Election
@@ -149,14 +149,14 @@ async def test_unfit_leader_offers_its_group_once_a_minute(
     held = [round(gone - came) for came, gone in zip(stands, releases, strict=False)]
     aside = {round(again - gone) for gone, again in zip(releases, stands[1:], strict=False)}
     assert held[:-1] == [0, 60, 60, 60, 60]
-    assert aside == {ASIDE_SECONDS}
+    assert aside == {STEP_DOWN_SECONDS}
 
 
 async def test_leader_keeps_the_group_when_fit_again_in_time(rig: Rig) -> None:
     rig.elections.put(Eager(rig.record))
     rig.group_state.fitness.report("vip api", FAILED)
     async with rig.running():
-        await sleep(ASIDE_SECONDS + 1)
+        await sleep(STEP_DOWN_SECONDS + 1)
         rig.group_state.fitness.forget("vip api")
         await sleep(100)
     assert rig.record.words.count("stand api") == 2

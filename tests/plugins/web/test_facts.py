@@ -46,7 +46,7 @@ def test_backup_names_the_holder_that_it_cannot_ask() -> None:
 
 TROUBLES: dict[str, dict[str, Any]] = {
     "refused file": {"config": {"digest": "27c0a648", "since": NOW, "refused": {"at": NOW, "problems": ["line 3: x"]}}},
-    "no majority": {
+    "no quorum": {
         "elections": [election(waiting={"for": 1, "members": [{"name": "n2", "address": "192.0.2.72:1", "why": "x"}]})]
     },
     "waiting": {"elections": [election(waiting="waiting for its disk")]},
@@ -76,8 +76,8 @@ def test_page_shows_a_problem_whenever_status_is_degraded(trouble: str) -> None:
 
 
 def test_page_names_a_remedy_for_a_lost_majority() -> None:
-    (problem,) = seen(status(**TROUBLES["no majority"])).problems
-    assert problem.what.startswith("no majority")
+    (problem,) = seen(status(**TROUBLES["no quorum"])).problems
+    assert problem.what.startswith("no quorum")
     assert "`kubevip doctor`" in problem.remedy
 
 
@@ -92,7 +92,7 @@ def test_good_order_is_no_problem() -> None:
 def test_silent_member_is_a_risk_when_no_other_can_be_spared(quorum: str, is_last: bool) -> None:
     silent = election(member("n1"), member("n2", state="unreachable"), quorum=quorum)
     (problem,) = seen(status(elections=[silent])).problems
-    assert ("costs the majority" in problem.remedy) is is_last
+    assert ("loses the quorum" in problem.remedy) is is_last
 
 
 def test_problem_names_few_of_many_objects() -> None:

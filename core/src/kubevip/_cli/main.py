@@ -47,7 +47,8 @@ def run_as_process(arguments: Sequence[str]) -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Carry out a command line (default: this process's own); return the exit status."""
     arguments = _translate_aliases(sys.argv[1:] if arguments is None else list(arguments))
-    if (reconfigure := getattr(sys.stdout, "reconfigure", None)) is not None:
+    reconfigure = getattr(sys.stdout, "reconfigure", None)
+    if reconfigure is not None:
         reconfigure(errors="backslashreplace")  # as on stderr: a terminal may lack a letter of a name
     parser = _make_parser()
     if not arguments or arguments[0] not in parser.names:
@@ -102,7 +103,8 @@ def _why_unknown(command: str, known: Collection[str]) -> str:
     from kubevip._plugins.spelling import did_you_mean
     from kubevip.errors import how_to_install
 
-    if (extra := extra_with("command", command) or command) in installable():
+    extra = extra_with("command", command) or command
+    if extra in installable():
         return f"the command {command!r} is not installed; {how_to_install(extra)}"
     return f"there is no command {command!r}{did_you_mean(command, known)}"
 
@@ -111,7 +113,8 @@ def _refuse_arguments(parser: argparse.ArgumentParser, unknown: Sequence[str]) -
     from kubevip._plugins.spelling import nearest
 
     known = parser._option_string_actions  # argparse has no public list of them
-    meant = f', did you mean "{near}"?' if (near := nearest(unknown[0].partition("=")[0], known)) else ""
+    near = nearest(unknown[0].partition("=")[0], known)
+    meant = f', did you mean "{near}"?' if near else ""
     parser.error(f"unrecognized arguments: {' '.join(unknown)}{meant}")
 
 
@@ -189,15 +192,15 @@ def _make_parser() -> _Parser:
     run.add_argument("--log-level", metavar="LEVEL", help=", ".join(LOG_LEVELS))
     run.add_argument("--log-format", metavar="FORMAT", help=" or ".join(LOG_FORMATS))
     run.add_argument("--trace-plugins", action="store_true", help="log what each plugin registers")
-    run.add_argument("--rehearse", action="store_true", help=argparse.SUPPRESS)  # for the previous version this one
+    run.add_argument("--rehearse", action="store_true", help=argparse.SUPPRESS)  # the trial start before an upgrade
 
     plugins = make("plugins", "list what the installed plugins provide", commands.plugins)
     plugins.add_argument("--check", action="store_true", help="exit with 78 if a plugin is broken")
     plugins.add_argument("--plugins", metavar="NAMES", help="list only these plugins, separated by commas")
 
     status = make("status", "show who holds each address, and what is wrong", commands.status)
-    status.add_argument("--json", action="store_true", help="as one JSON object")
-    status.add_argument("--watch", action="store_true", help="show it again every second, until Ctrl-C")
+    status.add_argument("--json", action="store_true", help="print the status as one JSON object")
+    status.add_argument("--watch", action="store_true", help="refresh the status every second, until Ctrl-C")
     asked = status.add_mutually_exclusive_group()
     asked.add_argument("--check", action="store_true", help="exit with 1 if something is wrong")
     asked.add_argument("--ready", action="store_true", help="exit with 1 if this node cannot hold any address yet")
@@ -206,14 +209,16 @@ def _make_parser() -> _Parser:
     move.add_argument("group", metavar="GROUP")
     move.add_argument("to", metavar="NODE")
 
-    drain = make("drain", "move all addresses of this node to others, as far as they can hold them", commands.drain)
+    drain = make("drain", "move all addresses of this node to other nodes that can hold them", commands.drain)
     drain.add_argument("--undo", action="store_true", help="let this node hold addresses again")
 
-    backend = make("backend", "give a backend no new connections, on any node; or use it again", commands.backend)
+    backend = make(
+        "backend", "stop sending new connections to a backend, on all nodes; or enable it again", commands.backend
+    )
     backend.add_argument("action", choices=("drain", "enable"))
     backend.add_argument("name", metavar="NAME", help="ADDRESS:PORT, or an address or host name for all its ports")
 
-    reload = make("reload", "have the daemon read its configuration again", commands.reload)
+    reload = make("reload", "make the daemon read its configuration again", commands.reload)
     reload.add_argument(
         "--upgrade",
         action="store_true",
@@ -240,7 +245,11 @@ def add_configuration_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _add_instance_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--instance", metavar="NAME", help="which daemon of this machine; default: default")
-    parser.add_argument("--state-dir", metavar="DIR", help="default: /var/lib/kubevip, or /var/lib/kubevip-INSTANCE")
+    parser.add_argument(
+        "--state-dir",
+        metavar="DIR",
+        help="the state directory; default: /var/lib/kubevip, or /var/lib/kubevip-INSTANCE",
+    )
 
 
 class _SetVariable(argparse.Action):

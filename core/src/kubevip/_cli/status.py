@@ -50,7 +50,8 @@ def show(state_dir: Path, *, as_json: bool = False, check: bool = False, ready: 
     status = read_status(answer)
     problems = degraded(status)
     sys.stdout.write((json.dumps(answer, indent=2) if as_json else render(status, check=check)) + "\n")
-    if ready and (missing := unready(status)):
+    missing = unready(status) if ready else []
+    if missing:
         sys.stderr.writelines(f"kubevip: not ready: {reason}\n" for reason in missing)
         return BAD_RESULT
     if not (check and problems):

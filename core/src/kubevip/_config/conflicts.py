@@ -41,13 +41,15 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
     def join(what: str, items: Iterable[NamedT]) -> tuple[NamedT, ...]:
         kept: dict[str, NamedT] = {}
         for item in items:
-            if (first := kept.setdefault(item.name, item)) is not item:
+            first = kept.setdefault(item.name, item)
+            if first is not item:
                 problems.append(item.places.problem(_taken(what, item.name, first.places), "name"))
         return tuple(kept.values())
 
     instances: dict[Hashable, Instance] = {}
     for instance in (instance for it in snapshots for instance in it.instances):
-        if (known := instances.setdefault((instance.kind, instance.name), instance)) is not instance:
+        known = instances.setdefault((instance.kind, instance.name), instance)
+        if known is not instance:
             message = _taken(instance.kind.value, instance.name, known.section.places)
             problems.append(instance.section.places.problem(message))
     members: dict[str, Member] = {}

@@ -60,7 +60,8 @@ class Instances:
         lookup = self._known.get(key)
         if lookup is None:
             self._positions[key] = len(self._positions)
-            if (instance := self.configured.get(key)) is not None:
+            instance = self.configured.get(key)
+            if instance is not None:
                 lookup = self._open(instance)
             else:
                 section = Section(provider=name, places=Places(root=places.at(*path)))
@@ -87,7 +88,8 @@ class Instances:
             why = f"{kind.value} {instance.name!r} has to be configured: {error.problems[0].message}"
             return Lookup(problems=(section.places.problem(why),))
         claim: str = provider.claims(config) if provider.claims is not None else ""
-        if claim and (first := self._claimed.setdefault(claim, instance)) is not instance:
+        first = self._claimed.setdefault(claim, instance) if claim else instance
+        if first is not instance:
             if instance.is_private and first.kind is kind:
                 return self._known[kind, first.name]
             message = (
@@ -100,12 +102,14 @@ class Instances:
 
     def _why_missing(self, kind: Kind, name: str, *, is_type: bool) -> str:
         """Return why there is no provider `name`, and which name was probably meant; `is_type`: of a load balancer."""
-        if why := self.registry.why_not_loaded(kind, name):
+        why = self.registry.why_not_loaded(kind, name)
+        if why:
             return why
         configured = (its_name for its_kind, its_name in self.configured if its_kind is kind and its_name != name)
         providers = self.registry.providers(kind)
         types = (protocol for provider in providers.values() for protocol in provider.protocols)
         known = dict.fromkeys(types if is_type else (*configured, *providers))
-        if meant := (is_type and TYPE_ADVICE.get(name)) or self._guesses.did_you_mean(name, known):
+        meant = (is_type and TYPE_ADVICE.get(name)) or self._guesses.did_you_mean(name, known)
+        if meant:
             return f"there is no {'type' if is_type else kind.value} {name!r}{meant}"
         return self.registry.why_missing(kind, name)

@@ -49,7 +49,8 @@ class LastGood:
         try:
             loaded = load(self._options, self._registry)
         except ConfigError:
-            if (kept := self.load()) is None:
+            kept = self.load()
+            if kept is None:
                 raise
         else:
             kept = self.load(unless=loaded.file.text) if loaded.base == base_of(self._options.config) else None

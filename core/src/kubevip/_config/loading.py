@@ -95,7 +95,8 @@ def load(options: Options, registry: PluginRegistry) -> Loaded:
 
     :raises ConfigError: when there is no configuration, or it cannot be read.
     """
-    if instances := sources_from_environment(options, registry, os.environ):
+    instances = sources_from_environment(options, registry, os.environ)
+    if instances:
         return Loaded(base=Desired(instances=instances), file=Desired(), origin=ENVIRONMENT)
     base = base_of(options.config)
     if not base.instances:
@@ -158,7 +159,7 @@ def node_name(options: Options, *, node_name: str | None, members: Sequence[Memb
     if len(here) == 1:
         return here[0]
     configured = ", ".join(f"{member.name} {member.address}" for member in members)
-    addresses = (address.ip for device in machine.interfaces for address in device.addresses)
+    addresses = (address.ip for interface in machine.interfaces for address in interface.addresses)
     own = ", ".join(str(address) for address in addresses if not address.is_loopback and not address.is_link_local)
     found = "is more than one" if here else "is none"
     error_type = ConfigError if here else UnknownNodeError

@@ -15,8 +15,8 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("text", "json")
 
 
-class Options(NamedTuple):  # not of attrs: that import would double the time of `kubevip status`
-    """Settings of one `kubevip` process: from the command line, which outranks the `KUBEVIP_...` environment."""
+class Options(NamedTuple):  # not an attrs class: that import would double the time of `kubevip status`
+    """Settings of one `kubevip` process: from the command line, which overrides the `KUBEVIP_...` environment."""
 
     config: Path | None = None
     """The configuration file; None: other sources supply the whole configuration."""
@@ -27,7 +27,7 @@ class Options(NamedTuple):  # not of attrs: that import would double the time of
     node: str | None = None
     """This node's name as the user gave it; None: it follows from the configuration and the machine."""
     instance: str = DEFAULT_INSTANCE
-    """The daemon's name on this machine; each daemon touches only objects that bear its own name."""
+    """The daemon's name on this machine; each daemon touches only objects that have its own name."""
     state_dir: Path = Path("/var/lib/kubevip")
     """The absolute path of the directory with the lock, the control socket and the files that survive a restart."""
     log_level: str = "info"
@@ -46,7 +46,8 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     """
 
     def pick(option: str, *variables: str) -> tuple[str | None, str]:
-        if (value := given.get(option)) is not None:
+        value = given.get(option)
+        if value is not None:
             return str(value), "--" + option.replace("_", "-")
         return next(((environment[name], name) for name in variables if environment.get(name)), (None, ""))
 
@@ -77,4 +78,4 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
 
 def split_names(text: str) -> tuple[str, ...]:
     """Return the names of a comma-separated list, each once, in order."""
-    return tuple(dict.fromkeys(name for part in text.split(",") if (name := part.strip())))
+    return tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))

@@ -54,7 +54,7 @@ class ConfigReports:
         self.refusals[source] = Refusal(origin=origin, at=at, problems=tuple(problems))
         for problem in problems:
             logger.error("%s", problem)
-        logger.error("%s is refused: the previous configuration stays in force", origin)
+        logger.error("%s is refused: the previous configuration stays in effect", origin)
         self._notify("configuration", f"a change was refused: {list_some(problems, 1) or origin}")
         self._report(self._problems, self._digest)
 
@@ -70,11 +70,11 @@ class ConfigReports:
     def note_in_effect(self, source: str, desired: Desired) -> None:
         """Report that a new snapshot of `source` is in effect."""
         if not desired.digest:  # only files have one; the objects of a cluster change too often for the log
-            logger.debug("configuration in force source=%s", source)
+            logger.debug("configuration in effect source=%s", source)
             return
         digest = desired.text_digest or desired.digest  # as `status` shows it
-        logger.info("configuration in force source=%s digest=%s", source, digest)
-        self._notify("configuration", f"a changed configuration is in force: {source} {digest}")
+        logger.info("configuration in effect source=%s digest=%s", source, digest)
+        self._notify("configuration", f"a changed configuration is in effect: {source} {digest}")
         self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing
 
     def note_problems(self, resolved: Resolved) -> None:

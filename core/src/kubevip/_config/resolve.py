@@ -113,7 +113,7 @@ class _Resolver:
         self.guesses = Guesses()
 
     def resolved(self) -> Resolved:
-        groups = self.groups = {group.name: group for group in self._groups()}
+        self.groups = {group.name: group for group in self._groups()}
         vips = {vip.name: vip for vip in self._vips()}
         balancers = tuple(self._load_balancers(vips))
         agents = tuple(self._agents())
@@ -124,7 +124,7 @@ class _Resolver:
                 self.use(Kind.CHECK, check.check)
         return Resolved(
             instances=tuple(self.used[key] for key in sorted(self.used, key=self.frame.instances.position)),
-            groups=tuple(self._group(name) for name in (*groups, *self.frame.groups) if name in needed),
+            groups=tuple(self._group(name) for name in (*self.groups, *self.frame.groups) if name in needed),
             vips=tuple(vips.values()),
             load_balancers=balancers,
             agents=agents,
@@ -210,7 +210,8 @@ class _Resolver:
         for item in items:
             if item.group is None or item.group in groups or item.group in self.frame.groups:
                 continue
-            if item.group != item.name and (meant := self.guesses.did_you_mean(item.group, defined)):
+            meant = self.guesses.did_you_mean(item.group, defined) if item.group != item.name else ""
+            if meant:
                 message = f"group {item.group!r} is not configured, so it is created with default settings{meant}"
                 self._add_problems(item.places.problem(message, "group", severity=Severity.WARNING))
             groups[item.group] = Group(name=item.group, election="", places=Places(root=item.places.at("group")))
@@ -225,7 +226,8 @@ class _Resolver:
                 self._leave_out("group", group.name, why, group.places, "election", has_own_cause=True)
                 continue
             checks = [it.check for it in group.checks]
-            if missing := [it for it in checks if self.instance(Kind.CHECK, it, group.places, "healthCheck") is None]:
+            missing = [it for it in checks if self.instance(Kind.CHECK, it, group.places, "healthCheck") is None]
+            if missing:
                 # Never hold a group without its check, or an unhealthy node could keep the address for ever.
                 why = f"it needs health check {missing[0]!r}"
                 self._leave_out("group", group.name, why, group.places, "healthCheck", has_own_cause=True)
@@ -257,7 +259,8 @@ class _Resolver:
         holders = {_address_key(member.address): f"member {member.name!r} has it" for member in self.frame.members}
         for vip in self.desired.vips:
             is_incomplete = self._is_incomplete("virtual IP", vip.name)
-            if not is_incomplete and (why := holders.get(_address_key(vip.address, vip.interface))) is not None:
+            why = holders.get(_address_key(vip.address, vip.interface))
+            if why is not None and not is_incomplete:
                 self._leave_out("virtual IP", vip.name, f"{vip.address}: {why}", vip.places, "address")
                 continue
             holders[_address_key(vip.address, vip.interface)] = f"virtual IP {vip.name!r} has it"
@@ -304,14 +307,15 @@ class _Resolver:
     def _predict_vip_names(self) -> set[str]:
         """Return the names of the virtual IPs that sources will publish."""
         sources = [(it.provider.foresee, it.config) for it in self.frame.instances.found]
-        return {vip.name for foresee, config in sources if foresee is not None for vip in foresee(config).vips}
+        return {vip.name for predict, config in sources if predict is not None for vip in predict(config).vips}
 
     def _load_balancers(self, vips: Mapping[str, VirtualIP]) -> Iterator[LoadBalancer]:
         if not self.desired.load_balancers:
             return
         listeners = Listeners(vips, self.frame.members)
         for instance in self.frame.instances.found:
-            if (sockets := instance.provider.sockets) is not None:
+            sockets = instance.provider.sockets
+            if sockets is not None:
                 listeners.reserve(f"{instance.kind.value} {instance.name!r}", sockets(instance.config))
         configured = {vip.name: None for vip in self.desired.vips}
         names = {
@@ -321,11 +325,15 @@ class _Resolver:
             balancer = written
             places = written.places
             unknown = (it for it in written.bind_to if it not in configured and it not in names)
-            if own := next((address for it in unknown if (address := _parse(it))), None):
+            own = next(filter(None, map(_parse, unknown)), None)
+            if own:
                 balancer = evolve(written, bind_to=(), own_address=own)
                 if written.bind_to[1:]:
                     self._add_problems(
-                        places.problem("an address of the node stands alone: add a load balancer", "bindTo")
+                        places.problem(
+                            "an address of the node must be the only entry: add a load balancer for the others",
+                            "bindTo",
+                        )
                     )
             bound = tuple(name for name in balancer.bind_to if name in vips)
             for index, name in enumerate(balancer.bind_to):
@@ -345,7 +353,8 @@ class _Resolver:
                 why = "none of its virtual IPs is there"
                 self._leave_out("load balancer", balancer.name, why, places, "bindTo", has_own_cause=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
-                if obstacle := why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied)):
+                obstacle = why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied))
+                if obstacle:
                     self._leave_out("load balancer", balancer.name, obstacle, places, "port")
                     continue
                 self.use(Kind.PROXY, proxied.proxy)

@@ -231,7 +231,8 @@ class Sources:
 
     def _publish(self, name: str, desired: Desired) -> None:
         for balancer, backends in desired.backends.items():
-            if why := why_unusable_backends(backends):
+            why = why_unusable_backends(backends)
+            if why:
                 self._reject(name, [Problem(place=Place(file=f"source {name}"), message=f"{balancer}: {why}")])
                 return
         self._snapshots[name] = desired

@@ -171,13 +171,10 @@ class ChangeValidator:
         if validation.errors:
             return validation.errors
         here = self._problems_here(validation.resolved)
-        if errors := {problem.message: problem for problem in errors_of(here)}:
-            had = (
-                ()
-                if before is None
-                else errors_of(self._problems_here(validate(known, before, self.registry).resolved))
-            )
-            for problem in had:
+        errors = {problem.message: problem for problem in errors_of(here)}
+        if errors and before is not None:
+            running = validate(known, before, self.registry).resolved
+            for problem in errors_of(self._problems_here(running)):
                 errors.pop(problem.message, None)
         reviewed = (*find_certificate_problems(validation.resolved), *find_unused(desired, validation.resolved))
         warnings = (it for it in (*validation.problems, *here, *reviewed) if it.severity is Severity.WARNING)
@@ -192,7 +189,8 @@ class ChangeValidator:
 def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:
     """Yield a problem for each virtual IP that is the machine's own address, or a subnet's broadcast address."""
     for vip in vips:
-        if broadcasts := machine.broadcast_on(vip.address):
+        broadcasts = machine.broadcast_on(vip.address)
+        if broadcasts:
             yield vip.places.problem(
                 f"{vip.address} is the broadcast address of the subnet of {broadcasts}: no machine can have it",
                 "address",
@@ -210,7 +208,7 @@ def _collect_descriptions(
     resolved: Resolved,
     node: str,
     machine: Machine,
-    asker: Literal["daemon", "node", "elsewhere"],
+    caller: Literal["daemon", "node", "elsewhere"],
     awaited: Iterable[VirtualIP] = (),
 ) -> list[Answer]:
     """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers.
@@ -218,22 +216,24 @@ def _collect_descriptions(
     :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
     """
     machine = machine.without_held({vip.address for vip in resolved.vips})
-    devices = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
+    interfaces = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
     base = Outlook(
         node_name=node,
         instance=options.instance,
         machine=machine,
         allow_insecure=options.insecure,
         state_dir=options.state_dir,
-        asker=asker,
+        asker=caller,
         groups_with_many_holders=frozenset(it.name for it in resolved.groups if it.has_many_holders),
-        devices={name: device for name, device in devices.items() if device},
+        devices={name: interface for name, interface in interfaces.items() if interface},
     )
     answers: list[Answer] = []
 
     def ask(kind: Kind, name: str, outlook: Outlook = base, group: str | None = None) -> None:
-        if (it := resolved.instance(kind, name)) is not None:
-            answers.append(Answer(instance=it, outlook=outlook, description=_describe(it, outlook), group=group))
+        instance = resolved.instance(kind, name)
+        if instance is not None:
+            description = _describe(instance, outlook)
+            answers.append(Answer(instance=instance, outlook=outlook, description=description, group=group))
 
     def ask_proxies(balancers: Sequence[LoadBalancer], vips: Sequence[VirtualIP], group: str | None = None) -> None:
         for name in dict.fromkeys(it.proxy for it in balancers):

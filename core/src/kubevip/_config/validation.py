@@ -106,9 +106,10 @@ def _predict_source_problems(
     """Yield the problems of the items that each source will publish, placed in that source's section."""
     causes = {*resolved.causes}
     for instance in resolved.of_kind(Kind.SOURCE):
-        if (foresee := instance.provider.foresee) is None:
+        predict = instance.provider.foresee
+        if predict is None:
             continue
-        desired: Desired = foresee(instance.config)
+        desired: Desired = predict(instance.config)
         found = resolve((*known, desired), registry)
         has_no_valid_vip = {it.name for it in desired.vips}.isdisjoint(it.name for it in found.vips)
         for problem in found.causes:

@@ -300,7 +300,7 @@ class Finding:
     """One finding of `kubevip doctor` about this machine, or about a machine that it reaches.
 
     `fact` names the examined object and its state: "a sync of /var/lib/kubevip takes 2 ms". For a bad state,
-    `consequence` gives its effect and `remedy` the way to fix it; both are empty where all is well.
+    `consequence` gives its effect and `remedy` the way to fix it; both are empty for a good state.
     """
 
     fact: str

@@ -156,7 +156,7 @@ class VirtualIP:
 
     @property
     def subnet(self) -> IPv4Network | IPv6Network | None:
-        """The subnet that the address was written with; None: it stands for itself alone."""
+        """The subnet that the address was written with; None: it is a single address."""
         if self.prefix_length in (None, self.address.max_prefixlen) or self.address.is_link_local:
             return None
         return ip_network((self.address.packed, self.prefix_length), strict=False)

@@ -71,7 +71,8 @@ class Machine:
         the interface of the default route of that family.
         """
         if interface != "auto":
-            return named.name if (named := self.interface(interface)) is not None else ""
+            named = self.interface(interface)
+            return named.name if named is not None else ""
         best = ""
         length = -1
         for name, own in self._with_subnets:

@@ -77,7 +77,8 @@ class Places:
         full = self.root.path + path
         known = path
         while known:
-            if (place := self.inner.get(self.base + known)) is not None:
+            place = self.inner.get(self.base + known)
+            if place is not None:
                 return place if known == path else Place(file=place.file, line=place.line, path=full)
             known = known[:-1]
         return Place(file=self.root.file, line=self.root.line, path=full)

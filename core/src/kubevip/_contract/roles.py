@@ -35,7 +35,7 @@ class Role(enum.Enum):
 #: A text that no message repeats, even if it has the wrong type. Give its field `repr=False`, too.
 Secret = Annotated[str, Role.SECRET]
 
-#: A program and its arguments. For a text in its place the message proposes the list that does the same.
+#: A program and its arguments. If a string is given instead, the error proposes the equivalent list.
 CommandLine = Annotated[tuple[str, ...], Role.COMMAND]
 
 #: The name of a node in an election's list of all its members.

@@ -33,14 +33,14 @@ class Cause:
 
     KINDS: ClassVar[tuple[str, ...]] = (
         "first",  # the group had no holder before
-        "moved",  # by hand
+        "moved",  # by `kubevip move`
         "upgraded",  # this node's previous version held it
         "preferred",  # the group went back to a preferred node
         "balanced",  # this node held less than others
         "stopped",  # the holder stopped, or let the group go
         "drained",  # the holder was drained
         "restarted",  # the holder's process was restarted
-        "lost",  # the holder died, is silent, or was removed
+        "lost",  # the holder died, stopped responding, or was removed
         "unfit",  # the holder is unfit for the group, or for a part of it
         "unserved",  # the node that was chosen before did not serve the group
         "returned",  # this node held the group before, and no other node took it
@@ -110,13 +110,15 @@ class Lease:
             if self._slept is not None:
                 await self._slept.wait()
                 continue
-            self._slept = slept = Event()
+            slept = Event()
+            self._slept = slept
             try:
                 while self.remaining_seconds > 0:
                     with CancelScope(deadline=self._valid_until) as self._timer:
                         await sleep_forever()
             finally:
-                self._timer = self._slept = None
+                self._timer = None
+                self._slept = None
                 slept.set()
 
     def _move(self, valid_until: float) -> None:

@@ -95,7 +95,7 @@ async def serve(
     idle_seconds: float = IDLE_SECONDS,
     answer_seconds: float = ANSWER_SECONDS,
 ) -> AsyncGenerator[None]:
-    """Serve the control socket at `path` while the body runs; requests of different clients side by side.
+    """Serve the control socket at `path` while the body runs; different clients are served concurrently.
 
     Clients can connect as soon as the context is entered. On exit, even after a cancellation, all requests have ended
     and the socket file is removed.
@@ -186,7 +186,7 @@ async def _accept(
                 connection, _ = listening.accept()
             except (BlockingIOError, ConnectionError):
                 continue
-            except OSError as exc:  # out of descriptors or memory (accept(2)): the addresses must not go for that
+            except OSError as exc:  # out of descriptors or memory (accept(2)): that must not end the daemon
                 _logger.warning("a client of the control socket has to wait: %s", exc.strerror)
                 await sleep(EXHAUSTED_SECONDS)
                 continue

@@ -1,11 +1,11 @@
-"""Becomes the version of kubevip that is installed now, without a gap: nothing is withdrawn, closed or released.
+"""Upgrades this process to the installed version without downtime: nothing is withdrawn, closed or released.
 
 1. The new version is tried in a process of its own. If it does not start, or refuses the file, nothing changes.
 2. Each service extends its leases, addresses or sockets for some seconds, in the kernel and in other processes.
-3. execve(2): this process runs the new version. Its number, its children and the lock of the state directory stay, and
-   so do its last wills: if the new version dies before it has taken over, the keeper cleans up as after any death. The
+3. execve(2): this process runs the new version. Its PID, its children, its cleanup actions and the lock of the state
+   directory stay. If the new version dies before it has taken over, the keeper cleans up as after any crash. The
    services' handovers are in a file in memory, whose descriptor `HANDOVER_VARIABLE` names.
-4. An alarm, which outlives execve(2), ends a new version that hangs; `_daemon/upgrades.py` calls it off.
+4. An alarm, which outlives execve(2), ends a new version that hangs; `_daemon/upgrades.py` cancels it.
 
 That file is one JSON object: {"format": 1, "services": [{"kind", "name", "state", "descriptors"}]}; the core itself is
 one of them. The new version says which formats it reads before anything is handed over (`_daemon/node.py:rehearse`).
@@ -43,27 +43,27 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.app")
 
 FORMAT = 1
-#: The formats that this version reads. The file of 2 is that of 1; a service asks for it by `handover_format = 2` when
-#: versions that read only 1 cannot go on with its state.
+#: The formats that this version reads. Both use the same file. A service sets `handover_format = 2` if a version that
+#: reads only format 1 cannot use its state.
 FORMATS = (FORMAT, 2)
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
-#: How long the rehearsal of the new version may take, and the time that its start gets for each second of that.
+#: How long the trial start of the new version may take, and how much time its real start gets for each such second.
 TRIAL_SECONDS = 40.0
 SECONDS_PER_TRIAL = 5.0
-#: The least and the most time for which addresses stay up without this process. A node that loses its power then is
-#: replaced later.
-LEAST_SECONDS = 8.0
-MOST_SECONDS = 40.0
+#: The limits of the time for which addresses stay up without this process. If the node loses power during that time,
+#: the failover is delayed until its end.
+MIN_SECONDS = 8.0
+MAX_SECONDS = 40.0
 
-#: How long a service may be busy in the last moment, and how often it is asked again.
+#: How long a service may be too busy to hand over, and how often it is asked again.
 BUSY_SECONDS = 1.0
 POLL_SECONDS = 0.01
 
 #: The key of the core's own handover, as if the core were a service.
 CORE = ("core", "node")
 
-#: The services without which an address would go, or a connection end.
+#: The kinds of service whose restart would withdraw an address, or end a connection.
 _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
 
 
@@ -73,9 +73,9 @@ def installed_software() -> str:
     The request "upgrade" carries it, and a daemon with the same digest stays as it is.
     """
     found = set[str]()
-    for folder in map(Path, sys.path):
+    for directory in map(Path, sys.path):
         with suppress(OSError):
-            for entry in os.scandir(folder):
+            for entry in os.scandir(directory):
                 if entry.name.endswith(".dist-info"):
                     found.add(entry.name)
                 elif entry.name.startswith("kubevip"):
@@ -88,17 +88,20 @@ def installed_software() -> str:
 def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, str], Handover]:
     """Return the previous version's handover to each service, by kind and name; empty without an upgrade.
 
-    :raises ValueError: when it is of another format. The previous version's rehearsal rules that out.
+    :raises ValueError: when it is of another format. The trial start rules that out.
     """
-    if (fd := environment.pop(HANDOVER_VARIABLE, None)) is None:
+    fd = environment.pop(HANDOVER_VARIABLE, None)
+    if fd is None:
         return {}
     with os.fdopen(int(fd), "rb") as file:
         file.seek(0)
-        said: Any = json.loads(file.read(LIMIT))
-    if said.get("format") != FORMAT:
-        raise ValueError(f"the version before hands over in format {said.get('format')}, and this one reads {FORMAT}")
+        document: Any = json.loads(file.read(LIMIT))
+    if document.get("format") != FORMAT:
+        raise ValueError(
+            f"the previous version hands over in format {document.get('format')}, and this one reads {FORMAT}"
+        )
     left: dict[tuple[str, str], Handover] = {}
-    for service in said["services"]:
+    for service in document["services"]:
         descriptors = tuple(map(int, service["descriptors"]))
         for descriptor in descriptors:
             os.set_inheritable(descriptor, False)
@@ -121,9 +124,9 @@ def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tu
 
 
 class Successor:
-    """The version of kubevip that is installed now, seen from the one that runs.
+    """The version of kubevip that is installed now, as the running version sees it.
 
-    :param program: the interpreter that has it.
+    :param program: the interpreter of that installation.
     :param arguments: the command line of this process, without the interpreter.
     """
 
@@ -134,12 +137,12 @@ class Successor:
     @property
     def seconds(self) -> float:
         """How long the successor may take to take over."""
-        return min(max(SECONDS_PER_TRIAL * self._start_seconds, LEAST_SECONDS), MOST_SECONDS)
+        return min(max(SECONDS_PER_TRIAL * self._start_seconds, MIN_SECONDS), MAX_SECONDS)
 
     async def rehearse(self, needed_format: int = FORMAT) -> str:
         """Let the successor read its configuration and plugins without acting; return its version.
 
-        :raises ControlError: when it does not start, or refuses something, in its own words.
+        :raises ControlError: when it does not start; the message includes its error output.
         """
         began = current_time()
         try:
@@ -152,13 +155,13 @@ class Successor:
         except OSError as error:
             raise ControlError(f"{self._command[0]} cannot be run: {error.strerror}") from error
         self._start_seconds = current_time() - began
-        said = done.stdout.decode(errors="replace").strip().splitlines()
-        complaint = done.stderr.decode(errors="replace").strip() or f"exit status {done.returncode}"
-        if done.returncode != 0 or not said:
-            raise ControlError(f"the installed version does not start:\n{complaint}")
-        answer = cast("dict[str, Any]", json.loads(said[-1]))
+        output = done.stdout.decode(errors="replace").strip().splitlines()
+        error_output = done.stderr.decode(errors="replace").strip() or f"exit status {done.returncode}"
+        if done.returncode != 0 or not output:
+            raise ControlError(f"the installed version does not start:\n{error_output}")
+        answer = cast("dict[str, Any]", json.loads(output[-1]))
         if needed_format not in answer["formats"]:
-            raise ControlError(f"kubevip {answer['version']} cannot go on where this version stops: restart the daemon")
+            raise ControlError(f"kubevip {answer['version']} cannot read the state of this version: restart the daemon")
         return str(answer["version"])
 
     async def take_over(
@@ -171,7 +174,7 @@ class Successor:
         """Replace this process by the successor.
 
         :param core: returns the core's own state for the successor.
-        :param pause: gives up the real-time scheduling of this process: the new version asks for it anew.
+        :param pause: gives up the real-time scheduling of this process: the new version asks for it again.
         :raises KubevipError: when a service cannot be handed over now, or the program cannot be run. Nothing changed.
         """
         async with AsyncExitStack() as stack:
@@ -200,7 +203,7 @@ class Successor:
     def _execute(
         self, left: Sequence[tuple[str, str, Handover]], variables: Mapping[str, str], inherited: Sequence[int]
     ) -> NoReturn:
-        """Run the program in this process. Nothing else happens from the first handover on.
+        """Run the program in this process. Nothing may wait here, or the handovers would be out of date.
 
         :raises ControlError: when that is refused.
         """

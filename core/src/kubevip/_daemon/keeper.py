@@ -71,7 +71,7 @@ class NoKeeper:
         protocol.will_message(order, function, payload)
 
     def keep_open(self, fd: int) -> Callable[[], None]:
-        """Do nothing, and return how to end that."""
+        """Keep nothing open; return a release function that does nothing."""
         return lambda: None
 
 
@@ -112,7 +112,7 @@ class KeeperLink:
         """Return the link that the environment names, or None without a keeper.
 
         The variables are taken out of the environment, and the descriptors are closed in every program that this
-        process executes, so that no child of it takes itself for the control process.
+        process executes, so that no child mistakes itself for the control process.
         """
         environment = os.environ if environment is None else environment
         fds = environment.pop(protocol.KEEPER_VARIABLE, None)
@@ -227,7 +227,7 @@ class KeeperLink:
             return line[os.write(self._write_fd, line) :]
         except BlockingIOError:
             return line
-        except OSError:  # the keeper is gone, which the other pipe says
+        except OSError:  # the keeper is gone, and the other pipe reports that
             return b""
 
     async def _send_waiting(self) -> None:
@@ -247,7 +247,8 @@ class KeeperLink:
         try:
             while data := await self._read():
                 for line in lines.feed(data):
-                    if (command := _command(decode(line))) is not None:
+                    command = _command(decode(line))
+                    if command is not None:
                         obey(command)
             _logger.warning("the keeper is gone: handing over and ending")
         except LineError as exc:

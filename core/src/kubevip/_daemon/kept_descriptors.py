@@ -65,7 +65,8 @@ class KeptDescriptors:
         except OSError:  # nothing more, or no keeper
             pass
         try:
-            if fds := list(self._fds.values())[:SCM_MAX_FD]:
+            fds = list(self._fds.values())[:SCM_MAX_FD]
+            if fds:
                 socket.send_fds(self._sending, [b"\0"], fds)
         except OSError as error:
             logger.debug("descriptors cannot be held by the keeper: %s", error)

@@ -1,4 +1,4 @@
-"""How a daemon logs: to stderr, one line a record, in words or in JSON.
+"""Writes the log of a daemon to stderr, one line for each record, as text or as JSON.
 
 `2026-11-22T10:15:02.123Z INFO raft leading group=api term=7`. Under the journal each line begins with its priority
 (sd-daemon(3)). Text from peers and files may be part of a message, so control characters are written escaped.
@@ -49,7 +49,8 @@ class LogThread(logging.Handler):
         self._changed = threading.Condition()  # guards the fields below
         self._waiting: list[logging.LogRecord | str] = []
         self._lost = 0
-        self._is_urgent = self._is_writing = False
+        self._is_urgent = False
+        self._is_writing = False
         self.stream = _Stream(self)
         threading.Thread(target=self._write_all, name="log", daemon=True).start()
 
@@ -120,7 +121,7 @@ class LogThread(logging.Handler):
 
 
 class _Stream(io.TextIOBase):
-    """A stand-in for stderr that never makes its caller wait."""
+    """A stand-in for stderr that never blocks its caller."""
 
     def __init__(self, log: LogThread) -> None:
         self._log = log

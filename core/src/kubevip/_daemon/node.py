@@ -90,7 +90,8 @@ def run(options: Options) -> int:
     with without_garbage_collection():
         registry = load_plugins(options)
         loaded = LastGood(options, registry).choose()
-    if others := ", ".join(find_parts_of_other_releases()):
+    others = ", ".join(find_parts_of_other_releases())
+    if others:
         logger.warning("kubevip %s runs with parts of another release: %s; upgrade them too", __version__, others)
     sys.setswitchinterval(SWITCH_SECONDS)
     _raise_descriptor_limit()
@@ -98,7 +99,8 @@ def run(options: Options) -> int:
     try:
         return anyio.run(_run, options, registry, loaded, link)
     except ExceptionGroup as group:  # the task groups wrap every error
-        if len(found := causes(group)) == 1 and isinstance(found[0], KubevipError):
+        found = causes(group)
+        if len(found) == 1 and isinstance(found[0], KubevipError):
             raise found[0] from None
         raise
 
@@ -111,11 +113,13 @@ def _raise_descriptor_limit() -> None:
 
 
 def rehearse(options: Options) -> int:
-    """Read a node's configuration and plugins, print the report for the previous version, return the exit status.
+    """Do the trial start before an upgrade: read the configuration and the plugins, and start nothing.
+
+    Prints a report for the running version, and returns the exit status.
 
     :raises KubevipError: when the node could not start; the message is for people.
     """
-    import_module("kubevip_keeper._keeper")  # which is to become that of this version, too
+    import_module("kubevip_keeper._keeper")  # the keeper is upgraded too, so its code must import
     registry = load_plugins(options)
     _Node(options, registry, load(options, registry), NoKeeper())
     print(json.dumps({"version": __version__, "formats": FORMATS}))
@@ -220,7 +224,7 @@ class _Node:
             if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
                 tg.start_soon(update_status_line, core.store.published, self._status_from_thread, self._link.show)
             logger.info("started node=%s instance=%s", core.store.node, self._options.instance)
-            await self._upgrades.go_on()  # a stop waits: only the holder of an address can give it away
+            await self._upgrades.finish_upgrade()  # a stop waits: only the holder of an address can give it away
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await core.reconciler.transfer_groups()
@@ -256,7 +260,7 @@ class _Node:
         while (refusal := await self._wait_for_services()) is not None:
             what, error = refusal
             if not await self._fall_back(f"{what}: {error}"):
-                logger.error("%s is refused, for the reason above: ending", what)
+                logger.error("%s is refused, for the reason above: exiting", what)
                 self._exit_status = NOT_PERMITTED if isinstance(error, NotPermittedError) else REFUSED
                 self._stopping.set()
                 return
@@ -276,7 +280,8 @@ class _Node:
     async def _fall_back(self, why: str) -> bool:
         """Replace the file by its last good version; return False if there is no other one."""
         text = self._core.sources.file.text
-        if not text or (kept := await in_background(partial(self._last_good.load, unless=text))) is None:
+        kept = await in_background(partial(self._last_good.load, unless=text)) if text else None
+        if kept is None:
             return False
         before = self._core.sources.wanted.value
         self._core.sources.replace_file(kept.file, Problem(place=Place(file=str(self._options.config)), message=why))

@@ -124,9 +124,10 @@ class Requests:
         if not wait:
             self._sources.read_again()
             return "reading the configuration again"
-        if (refusal := await self._sources.read_and_wait()) is not None:
+        refusal = await self._sources.read_and_wait()
+        if refusal is not None:
             problems = "\n".join(map(str, refusal.problems))
-            raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in force:\n{problems}")
+            raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in effect:\n{problems}")
         warnings = [str(problem) for problem in self._sources.warnings]
         await self._wait_until_applied()
         interruptions = dict.fromkeys(self._reconciler.interruptions)  # once for a listener on several addresses
@@ -189,28 +190,31 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
     answering = set[str]()
     while True:
         await sleep(POLL_SECONDS)
-        seen = (
-            _read_local_addresses(names, group, store) if to == store.node else await _ask_announcers(group, reconciler)
-        )
+        if to == store.node:
+            seen = _read_local_addresses(names, group, store)
+        else:
+            seen = await _ask_announcers(group, reconciler)
         answering |= {name for name, answers in seen.items() if answers}
         if names <= answering:
             return f"{group} is held by {to}"
         seconds = current_time() - began
-        silent = ", ".join(sorted(seen.keys() - answering)[:3])
-        if seconds > STALE_HOLDER_SECONDS and (leader := _leader_of(group, store)) not in (to, None):
+        missing = ", ".join(sorted(seen.keys() - answering)[:3])
+        leader = _leader_of(group, store)
+        if seconds > STALE_HOLDER_SECONDS and leader not in (to, None):
             raise ControlError(f"group {group!r}: {to} could not hold it, and {leader} has it now; see the log of {to}")
-        if not silent and seconds > UNSEEN_SECONDS:
+        if not missing and seconds > UNSEEN_SECONDS:
             return f"{to} leads {group}; this node cannot see whether its addresses answer: run kubevip status on {to}"
         if seconds > ANSWER_SECONDS:
             raise ControlError(
-                f"group {group!r} went to {to}, but {silent} has not answered within {ANSWER_SECONDS:g} s; "
+                f"group {group!r} went to {to}, but {missing} has not answered within {ANSWER_SECONDS:g} s; "
                 f"run kubevip status on {to}"
             )
 
 
 def _read_local_addresses(names: set[str], group: str, store: StatusStore) -> dict[str, bool]:
     vips = [vip for name in names if (vip := store.vips.get(name)) is not None]
-    if failed := next((vip for vip in vips if vip.health.level is Level.FAILED), None):
+    failed = next((vip for vip in vips if vip.health.level is Level.FAILED), None)
+    if failed:
         raise ControlError(f"group {group!r}: this node cannot hold {failed.name}: {failed.health.reason}")
     return {vip.name: vip.is_held for vip in vips}
 
@@ -228,7 +232,8 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
 
 
 def _leader_of(group: str, store: StatusStore) -> str | None:
-    if (status := store.groups.get(group)) is None:
+    status = store.groups.get(group)
+    if status is None:
         return None
     return store.node if status().is_leading else status().leader
 

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.toolbox.latest import Latest
 
-#: The line follows a change of the snapshot at once. A silent member changes none, and shows within POLL_SECONDS.
+#: The line follows a change of the snapshot at once. An unreachable member changes no snapshot, and
+#: shows within POLL_SECONDS.
 POLL_SECONDS = 5.0
 MIN_PAUSE_SECONDS = 0.5
 #: The status of thousands of addresses takes long. The pause after it is this many times longer.
@@ -26,13 +27,16 @@ MAX_CHARACTERS = 240
 def summarize(document: Mapping[str, object]) -> str:
     """Return the line for a status: "holds api (192.168.0.75); problem: election raft: member n3 is not heard"."""
     status = read_status(document)
-    if held := [f"{it.name} ({it.address})" for it in status.vips if it.is_held]:
+    held = [f"{it.name} ({it.address})" for it in status.vips if it.is_held]
+    holders = sorted({it.holder for it in status.vips if it.holder})
+    if held:
         line = f"holds {list_some(held)}"
-    elif holders := sorted({it.holder for it in status.vips if it.holder}):
-        line = f"stands by for {list_some(holders)}"
+    elif holders:
+        line = f"standby for {list_some(holders)}"
     else:
         line = "holds no address"
-    if problems := problems_of(status):
+    problems = problems_of(status)
+    if problems:
         worst = min(problems, key=lambda it: not it.is_urgent)
         line += f"; {'problem' if len(problems) == 1 else f'{len(problems)} problems, first'}: {worst.message}"
     return printable(line if len(line) <= MAX_CHARACTERS else f"{line[: MAX_CHARACTERS - 3]}...")

@@ -68,7 +68,7 @@ class Upgrades:
         """Return the progress for `kubevip reload --upgrade`; an upgrade keeps the incarnation, a crash does not."""
         return {"version": __version__, "incarnation": self._link.incarnation, "is_in_charge": self._is_in_charge}
 
-    async def go_on(self) -> None:
+    async def finish_upgrade(self) -> None:
         """Return when all services and addresses of the previous version are back; end the process if one fails."""
         if self._previous_state:
             served = frozenset[str](self._previous_state["served"])

@@ -18,7 +18,8 @@ _IS_CHECKOUT = Path(__file__).parents[2].name == "src"
 def find_commit() -> str:
     """Return the commit of a checkout, or of an installation from a git URL; "" for any other installation."""
     with suppress(OSError, KeyError, IndexError, metadata.PackageNotFoundError):
-        if (git := Path(__file__).parents[4] / ".git").exists() and _IS_CHECKOUT:
+        git = Path(__file__).parents[4] / ".git"
+        if git.exists() and _IS_CHECKOUT:
             ask = ("git", "--git-dir", git, "rev-parse", "--short=8", "HEAD")
             return subprocess.run(ask, capture_output=True, text=True, check=False).stdout.strip()
         origin = json.loads(metadata.distribution("kubevip").read_text("direct_url.json") or "{}")

@@ -126,7 +126,8 @@ class PluginRegistry:
 
     def why_missing(self, kind: Kind, name: str) -> str:
         """Explain why there is no provider `name` of `kind`, with a remedy."""
-        if why := self.why_not_loaded(kind, name):
+        why = self.why_not_loaded(kind, name)
+        if why:
             return why
         known = f"there is {', '.join(sorted(self.providers(kind))) or 'none'}"
         if self.left_out:
@@ -137,7 +138,8 @@ class PluginRegistry:
 
     def why_not_loaded(self, kind: Kind, name: str) -> str:
         """Explain why a known provider is not loaded, with a remedy; "" when no such provider is known."""
-        if (conflict := self._conflicts.get((kind.value, name))) is not None:
+        conflict = self._conflicts.get((kind.value, name))
+        if conflict is not None:
             return str(conflict)
         what = f"{kind.value} {name!r}"
         extra = extra_with(kind.value, name)
@@ -147,7 +149,8 @@ class PluginRegistry:
                 return f"{what} cannot be used: {error}"
         if any(origin.name == plugin for origin in self.left_out):
             return f"{what} is installed but not loaded; add {'it' if plugin == name else plugin} to --plugins"
-        if (new := self._installed_since()) and (not extra or extra in new):
+        new = self._installed_since()
+        if new and (not extra or extra in new):
             names = ", ".join(sorted(new))
             return f"{what} is not loaded: {names} was installed after kubevip started; run: kubevip reload --upgrade"
         return f"{what} is not installed; {how_to_install(extra)}" if extra else ""
@@ -185,7 +188,8 @@ def _conflicts(plugins: Sequence[Plugin]) -> Iterable[tuple[tuple[str, str], Plu
     first: dict[tuple[str, str], Origin] = {}
     for plugin in plugins:
         for kind, name in plugin.names:
-            if (other := first.setdefault((kind, name), plugin.origin)) is not plugin.origin:
+            other = first.setdefault((kind, name), plugin.origin)
+            if other is not plugin.origin:
                 message = (
                     f"provides the {kind} {name!r}, which {other.distribution} provides too; uninstall one of them"
                 )

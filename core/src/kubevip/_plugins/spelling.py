@@ -24,7 +24,8 @@ def nearest(word: str, known: Iterable[str]) -> str:
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return ", did you mean "x"?" for the nearest of `known`, else " (known: ...)"; "" when nothing is known."""
     candidates = list(known)
-    if near := nearest(word, candidates):
+    near = nearest(word, candidates)
+    if near:
         return f', did you mean "{near}"?'
     return f" (known: {', '.join(candidates)})" if candidates else ""
 

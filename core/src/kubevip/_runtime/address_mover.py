@@ -219,8 +219,8 @@ class AddressMover:
         for announcers, batch in by_announcers.items():
             try:
                 await self._assign_in_stages(announcers, batch, batch_size)
-            except Exception:  # a mistake in a plugin; its `announce` may still work
-                logger.exception("addresses cannot be raised in one go")
+            except Exception:  # a bug in a plugin; its `announce` may still work
+                logger.exception("an announcer failed to assign a batch of addresses")
         assigned = [(address, tenure) for address, tenure in assignments if address.assigned_in is tenure]
         self._report(BatchMoved(len(assigned), began, is_taking=True))
         with_listeners = ((address, tenure) for address, tenure in assigned if address.listeners.has_any)
@@ -286,7 +286,8 @@ class AddressMover:
             for tenure in tenures:
                 addresses = tuple(self._ready.get(tenure.group, ()))
                 self._queue.call_later(partial(self._stop_holding, it, tenure, tasks) for it in addresses)
-                if failed and (unsilenced := [it for it in addresses if failed & {*it.announcers, *self._adopting}]):
+                unsilenced = [it for it in addresses if failed & {*it.announcers, *self._adopting}] if failed else []
+                if unsilenced:
                     slow.append((tenure, unsilenced))
                 else:
                     self._note_silent(tenure)
@@ -302,12 +303,12 @@ class AddressMover:
             try:
                 if not await announcer.silence_all(tenures):
                     failed.add(announcer)
-            except Exception:  # a mistake in a plugin; its `announce` may still withdraw
-                logger.exception("addresses cannot be silenced in one go")
+            except Exception:  # a bug in a plugin; its `announce` may still withdraw
+                logger.exception("an announcer failed to silence a batch of addresses")
                 failed.add(announcer)
         if not failed:
             self._report(BatchMoved(len(addresses), began, is_taking=False))
-        if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # a few lost ones go at once
+        if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # no rest after a small loss
             needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
             self._idle_until = max(self._idle_until, began + sizes.REST_SECONDS + needed)
         if not self._is_assigning:

@@ -105,7 +105,8 @@ class BoundListeners:
         if self._tenure is tenure:
             return True
         if not (self.wanted.value or self.has_any):  # a listener that is added later listens for this tenure
-            self._tenure = self.unattended_in = tenure
+            self._tenure = tenure
+            self.unattended_in = tenure
             return True
         tasks = [task for _, task in self._running.values()]
         if not self._is_running.is_set() or not all(task.is_ready for task in tasks):
@@ -186,7 +187,8 @@ class BoundListeners:
             if edited is not None and edited.balancer.name != task.name:
                 self._report(task.name, None)
             if edited is None or not task.edit(edited.balancer):
-                if (successor := edited or by_name.get(bound.balancer.name)) is not None:
+                successor = edited or by_name.get(bound.balancer.name)
+                if successor is not None:
                     self._context.interruptions.note_restart(bound.balancer, successor.balancer)
                 del self._running[socket]
                 self._leaving[task] = Event()
@@ -215,7 +217,8 @@ class BoundListeners:
         try:
             await task.run()
         finally:
-            if (ended := self._leaving.pop(task, None)) is not None:
+            ended = self._leaving.pop(task, None)
+            if ended is not None:
                 ended.set()
 
     def _cut(self) -> None:

@@ -7,7 +7,7 @@ node holds that address (`bound_listeners.py`). If its proxy supports standby, a
 
 state    shown by        next     when                                           who changes it
 =======  ==============  =======  =============================================  =================================
-WAITING  none of these   READY    the proxy stands by for a bound listener       `_stand_by`
+WAITING  none of these   READY    the proxy has a bound listener on standby      `_stand_by`
                          SERVING  the proxy is open; if bound, in a tenure       `_serve`
 READY    `_standby`      SERVING  a tenure begins; clients wait until `relay`    the owner: `listen`
 SERVING  `_serving`      READY    the tenure ends; without standby to WAITING    the owner: `close`
@@ -15,7 +15,7 @@ SERVING  `_serving`      READY    the tenure ends; without standby to WAITING   
 any                      DOWN     the proxy raises, or refuses to listen         `_failed`
 DOWN     `_is_down`      WAITING  a pause has passed; the flag stays until open  `supervise`
 any                      LEAVING  the listener is no longer wanted               the owner: `leave`
-LEAVING  `is_leaving`    (gone)   the connections have ended, or their drain     the proxy; the owner's `cut` hastens
+LEAVING  `is_leaving`    (gone)   its connections have ended, or its time is up  the proxy; `cut` shortens the drain
 
 `edit` changes no state. If the proxy cannot take an edit, the owner lets this task leave, and starts another.
 """
@@ -247,7 +247,8 @@ class ListenerTask:
                             self.relay()
                     await self._follow_backends(balancer.backends, standby)
             finally:
-                self._standby = self._serving = None
+                self._standby = None
+                self._serving = None
                 self._update_status(ListenerHealth())
         if self._listen_error is not None:
             raise self._listen_error

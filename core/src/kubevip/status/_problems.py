@@ -56,8 +56,9 @@ def problems_of(status: Status | Mapping[str, object]) -> list[ProblemDetail]:
 
 
 def _of_configuration(status: Status) -> Iterator[ProblemDetail]:
-    if refused := status.config.refused:
-        consequence = "the daemon goes on with the last good configuration, and no edit takes effect"
+    refused = status.config.refused
+    if refused:
+        consequence = "the daemon keeps the last good configuration, and no edit takes effect"
         remedy = "correct the file; `kubevip check FILE` says whether it is good"
         for problem in refused.problems:
             message = f"last configuration refused {clock(refused.at, status.time)}: {problem}"
@@ -84,11 +85,12 @@ def _waiting(election: ElectionRow) -> ProblemDetail:
     message = str(election.waiting)
     if not message.startswith("waiting "):  # some elections name only what they wait for
         message = f"waiting for {message}"
-    if isinstance(missing := election.missing or election.waiting, MissingRow) and missing.members:
+    missing = election.missing or election.waiting
+    if isinstance(missing, MissingRow) and missing.members:
         members = ", ".join(f"{it.name} at {it.address} ({it.why or 'no answer'})" for it in missing.members)
         needed = "1 more member is" if missing.for_ == 1 else f"{missing.for_} more members are"
         kind = ProblemKind.NO_MAJORITY
-        message = f"no majority, so this node holds no address: {needed} needed of {members}"
+        message = f"no quorum, so this node holds no address: {needed} needed of {members}"
     consequence = "clients depend on the other nodes, which may wait as well"
     remedy = "bring back what it waits for; `kubevip doctor` examines the connections"
     return ProblemDetail(kind, (election.name,), message, consequence, remedy, is_urgent=True, is_unready=True)
@@ -103,7 +105,7 @@ def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Ite
     remedy = "run `kubevip doctor` there"
     if not member.is_heard:
         if election.voters and election.voters_heard == election.voters // 2 + 1:
-            consequence = "one more failure costs the majority, and with it every address"
+            consequence = "one more failure loses the quorum, and with it every address"
         message = f"{who} at {member.address} is not heard{why}"
         remedy = f"see whether that machine runs, then {remedy}"
         yield ProblemDetail(ProblemKind.MEMBER_SILENT, (name,), message, consequence, remedy)
@@ -158,12 +160,14 @@ def _of_vips(status: Status) -> Iterator[ProblemDetail]:
         elif reason:  # another node would do no better
             yield ProblemDetail(ProblemKind.VIP_WARNING, tuple(names), f"{which}: {reason}")
     unheld = [it for it in status.vips if not it.holder and it.group not in shared]
-    if in_use := tuple(it.name for it in unheld if it.health.is_in_use):
+    in_use = tuple(it.name for it in unheld if it.health.is_in_use)
+    if in_use:
         message = f"another machine or program has {_name_some(in_use, 'vip')}, and is not part of the election"
         consequence = "clients reach that machine or program"
         remedy = "if it should elect with this node, fix the election; else give it another address"
         yield ProblemDetail(ProblemKind.VIP_UNHELD, in_use, message, consequence, remedy, is_urgent=True)
-    if vacant := tuple(it.name for it in unheld if not it.health.is_in_use):
+    vacant = tuple(it.name for it in unheld if not it.health.is_in_use)
+    if vacant:
         message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"
         consequence = "clients get no answer there, unless a machine outside the election has the address"
         remedy = "run `kubevip doctor` on the members to learn why"
@@ -178,9 +182,10 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
         if listener.warning:
             message = f"listener {listener.name} on {listener.on}: {listener.warning}"
             yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, "clients may notice it later")
-        if down_routes := [it.name for it in listener.routes if it.backends and not it.backends_up]:
+        down_routes = [it.name for it in listener.routes if it.backends and not it.backends_up]
+        if down_routes:
             message = f"listener {listener.name}: no backend of {_name_some(down_routes, 'route')} is up"
-            consequence = "the clients of that route are turned away"
+            consequence = "the clients of that route are refused"
             remedy = "start one of its backends"
             yield ProblemDetail(
                 ProblemKind.ROUTE_DOWN, (listener.name, *down_routes), message, consequence, remedy, is_urgent=True
@@ -218,7 +223,8 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     for problem, names in by_problem.items():
         message = f"{_name_some(names, 'group')}: {problem}"
         yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "a fitter node is preferred")
-    if alone := tuple(it.name for it in status.groups if it.has_spare is False):
+    alone = tuple(it.name for it in status.groups if it.has_spare is False)
+    if alone:
         message = f"no other node can take over {_name_some(alone, 'group')}; `kubevip status` on the others says why"
         yield ProblemDetail(ProblemKind.NO_SPARE, alone, message, "a failure of this node silences its addresses")
 
@@ -229,7 +235,8 @@ def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
     remedy = "replace the file; kubevip notices that within seconds"
     for it in bad[:MAX_PROBLEMS_PER_SERVICE]:
         yield ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence, remedy)
-    if others := tuple(it.file for it in bad[MAX_PROBLEMS_PER_SERVICE:]):
+    others = tuple(it.file for it in bad[MAX_PROBLEMS_PER_SERVICE:])
+    if others:
         message = f"{len(others):,} more certificates have problems; `kubevip check` lists them"
         yield ProblemDetail(ProblemKind.CERTIFICATE, others, message, consequence, remedy)
 

@@ -37,10 +37,12 @@ class _JumpingSelector(selectors.BaseSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout is None:  # nothing is timed: wait for input, but not for ever
-            if not (events := self._real.select(5.0)):
+            events = self._real.select(5.0)
+            if not events:
                 raise RuntimeError("virtual time: every task waits for something that cannot happen")
             return events
-        if not (events := self._real.select(0)) and timeout > 0:
+        events = self._real.select(0)
+        if not events and timeout > 0:
             self.now += timeout
         return events
 

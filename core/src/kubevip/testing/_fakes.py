@@ -78,7 +78,7 @@ class ManualElection:
         return term
 
     def follow(self, group: str, leader: str | None = None, *, seconds: float = -math.inf) -> None:
-        """Report that another node leads, or will: this node has `seconds` to withdraw in good order."""
+        """Report that another node leads, or will: this node has `seconds` for an orderly withdrawal."""
         self.candidacies[group].report(Following(leader=leader, valid_until=current_time() + seconds))
 
     def fail(self, group: str) -> None:
@@ -86,7 +86,7 @@ class ManualElection:
         self._failing[group].set()
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand until cancelled; reports come from the test."""
+        """Be a candidate until cancelled; reports come from the test."""
         failing = self._failing[candidacy.group] = Event()
         self.candidacies[candidacy.group] = candidacy
         self._record(f"stand {candidacy.group}")
@@ -234,7 +234,7 @@ class ManualTenure(Tenure):
         self._set_rank(rank, is_draining)
 
     def end(self) -> None:
-        """End the tenure now, permanently, and cancel no task: a frozen process finds its tenure so when it thaws."""
+        """End the tenure permanently, and cancel no task. A process that was paused finds its tenure in this state."""
         self._move(-math.inf)
 
 

@@ -102,7 +102,7 @@ async def running_app(
     node_name: str = "n1",
     seed: int = 1,
 ) -> AsyncGenerator[RunningApp]:
-    """Run the core on `desired` until left; then it withdraws, releases and closes, in order.
+    """Run the core on `desired` while the body runs; then withdraw its addresses, and close its services.
 
     Besides the given providers there are the core's own: election "single", source "static".
 

@@ -1,1 +1,1 @@
-"""Finds what a valid configuration will get wrong: settings without an effect, and certificates."""
+"""Warns of mistakes in a valid configuration: settings without an effect, and bad certificates."""

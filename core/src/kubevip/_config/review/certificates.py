@@ -81,7 +81,8 @@ def _find_sources(section: object) -> Iterator[tuple[CertificateSource, Path]]:
             is_directory = role is Role.SERVER_CERTIFICATE and os.path.isdir(file)
             files = sorted((*file.glob("[!.]*.pem"), *file.glob("[!.]*.crt"))) if is_directory else [file]
             yield from ((CertificateSource(file=it, use=_USES[role]), path) for it in files)
-    if (find := getattr(section, "find_certificates", None)) is not None:
+    find = getattr(section, "find_certificates", None)
+    if find is not None:
         yield from ((it, ()) for it in find())
 
 

@@ -35,7 +35,8 @@ def find_unused(desired: Desired, resolved: Resolved) -> Iterator[Problem]:
     sources = resolved.of_kind(Kind.SOURCE)[1:]  # the first one is the file itself
     yield from _find_unused_groups(desired, resolved, sources)
     known: dict[Role, Collection[str]] = {}
-    if members := _list_members(resolved):
+    members = _list_members(resolved)
+    if members:
         known[Role.NODE] = members
     if not sources:
         yield from _find_unused_instances(desired, resolved)
@@ -65,8 +66,8 @@ def _find_unused_groups(desired: Desired, resolved: Resolved, sources: Sequence[
     for source in sources:
         if source.provider.foresee is None:  # it may use any group
             return
-        foreseen: Desired = source.provider.foresee(source.config)
-        used |= {it.group for it in foreseen.vips} | {it.group for it in foreseen.agents if it.group}
+        predicted: Desired = source.provider.foresee(source.config)
+        used |= {it.group for it in predicted.vips} | {it.group for it in predicted.agents if it.group}
         used |= {it.value for it in find_marked(source.config) if it.role is Role.GROUP}
     for group in desired.groups:
         if group.name not in used:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 MAX_PROPOSAL_LENGTH = 300
 
-#: A text that YAML reads as it stands, also within [ ]: a word, a path, an option or an IPv4 address.
+#: A text that YAML reads without quotes, also within [ ]: a word, a path, an option or an IPv4 address.
 _PLAIN = re.compile(r"(?!(?:true|false|null)$)(?:[a-z_/]|--?[a-z])[\w./=-]*|\d+(?:\.\d+){3}", re.ASCII | re.IGNORECASE)
 
 #: Characters that only a shell interprets, and an assignment before the program.
@@ -85,11 +85,14 @@ def guess_key(key: str, known: Collection[str]) -> str:
 
 def explain_unknown_key(key: str, known: Collection[str], given: Mapping[object, object]) -> str:
     """Return the message for an unknown key of the mapping `given`. It proposes no key that is there already."""
-    if meant := guess_key(key, [it for it in known if it not in given]):
+    meant = guess_key(key, [it for it in known if it not in given])
+    if meant:
         return f'unknown key, did you mean "{meant}"?'
-    if meant := guess_key(key, known):
+    meant = guess_key(key, known)
+    if meant:
         return f'unknown key; if it means "{meant}", merge it into that key'
-    if advice := _ADVICE.get(_normalize(key)):
+    advice = _ADVICE.get(_normalize(key))
+    if advice:
         return f"unknown key; {advice}"
     return f"unknown key{did_you_mean('', known)}{_TO_OPTIONS if 'bindTo' in known else ''}"
 

@@ -80,7 +80,8 @@ def _show_type(value: object) -> str:
 
 def key_of(attribute: attrs.Attribute[Any]) -> str:
     """Return the key that a field of a configuration class has in files: camelCase, or its metadata "key"."""
-    if (key := attribute.metadata.get("key")) is not None:
+    key = attribute.metadata.get("key")
+    if key is not None:
         return str(key)
     head, *tail = attribute.name.strip("_").split("_")
     return head + "".join(word.capitalize() for word in tail)
@@ -108,7 +109,8 @@ def phrase(wanted: Any) -> str:  # Any: a type form, for which there is no type 
     """Describe the type `wanted` for a message: "an integer 1-65535"."""
     if get_origin(wanted) is Annotated:
         return phrase(get_args(wanted)[0])
-    if (known := _PHRASES.get(wanted)) is not None:
+    known = _PHRASES.get(wanted)
+    if known is not None:
         return known
     if is_union(wanted):
         members = [member for member in get_args(wanted) if member is not type(None)]

@@ -100,7 +100,8 @@ def _explain_unknown_keys(
     known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
     has_secret = any(Role.SECRET in roles_in(field.type) for field in attrs.fields(error.cl))
     for key in sorted(map(str, error.extra_fields)):
-        if (start := key.partition(":")[0]) in known:
+        start = key.partition(":")[0]
+        if start in known:
             yield (*path, start), f'a space is missing behind "{start}:"'
         elif has_secret and given.get(key) is None:  # `{password abc}`, or the end of `{password: ab,c}`
             yield path, 'an unknown key has no value; write "key: value", and quote a value that has a comma'

@@ -39,10 +39,12 @@ class CertificateWatch:
         """Examine the certificates, and log each new problem, until cancelled."""
         while True:
             work_seconds = 0.0
-            if (resolved := self._wanted.value) is not None:
+            resolved = self._wanted.value
+            if resolved is not None:
                 rows, work_seconds = await in_background(partial(_examine, resolved), self._thread)
                 known = set(self.rows)
-                if new := [f"{it.file}: {it.problem}" for it in rows if it.problem and it not in known]:
+                new = [f"{it.file}: {it.problem}" for it in rows if it.problem and it not in known]
+                if new:
                     logger.warning("%s", list_some(new, separator="; "))
                 self.rows = rows
             await sleep(min(max(POLL_SECONDS, work_seconds / MAX_SHARE), MAX_PAUSE_SECONDS))

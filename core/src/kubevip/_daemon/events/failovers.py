@@ -124,7 +124,8 @@ class FailoverLog:
 
     def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
         """Note that an address of `group` is up on this node, after an outage with these parts."""
-        if (batch := self._taken.get(group)) is not None:
+        batch = self._taken.get(group)
+        if batch is not None:
             batch.outage_ms = max(batch.outage_ms, outage_ms, key=sum)
             self._not_up.discard(group)
             self._changed.set()

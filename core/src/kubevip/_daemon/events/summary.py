@@ -55,13 +55,14 @@ class Summary:
             self._write()
 
     def _write(self) -> None:
-        leading, raised = ("leading", "raised") if self._is_taking else ("no longer leading", "silenced")
+        leading = "leading" if self._is_taking else "no longer leading"
+        verb = "assigned" if self._is_taking else "silenced"
         if len(self._groups) == 1:
             logger.info("%s group=%s", leading, self._groups[0])
         elif self._groups:
             logger.info("%s groups %s", leading, list_some(sorted(self._groups)))
         if self._addresses > FEW:
-            logger.info("%s %d addresses in %.0f ms", raised, self._addresses, 1000 * (self._ended - self._began))
+            logger.info("%s %d addresses in %.0f ms", verb, self._addresses, 1000 * (self._ended - self._began))
         self._groups = []
         self._addresses = 0
         self._began = math.inf

@@ -108,7 +108,8 @@ class UnheldGroupsLog:
         """
         if is_lost or (holder is None and group not in self._unheld):
             self._unheld[group] = _UnheldGroup(since=current_time(), explain=explain, is_lost=is_lost, cause=cause)
-        if (unheld := self._unheld.get(group)) is None:
+        unheld = self._unheld.get(group)
+        if unheld is None:
             return
         if holder is None or (unheld.is_lost and not unheld.is_logged):
             unheld.holder = holder
@@ -130,7 +131,8 @@ class UnheldGroupsLog:
                 await self._changed.wait()
             await sleep(GATHER_SECONDS)
             self._changed = Event()
-            if due := tuple(self._take_due(current_time())):
+            due = tuple(self._take_due(current_time()))
+            if due:
                 addresses = await self._addresses_of()
                 for outcome, groups in due:
                     level = logging.INFO if outcome.seconds is not None else logging.WARNING

@@ -104,7 +104,7 @@ class GarbageCollection:
     def collect_overdue(self) -> None:
         """Scan the young objects if they are many, so that this does not happen during the next failover.
 
-        Python subtracts freed old objects from its count of young objects, this many batches can pile up before it
+        Python subtracts freed old objects from its count of young objects, so several batches can pile up before it
         collects.
         """
         if gc.isenabled() and _count_objects(0, 1) > _YOUNG // 3:

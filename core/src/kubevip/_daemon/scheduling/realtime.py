@@ -61,7 +61,8 @@ class RealTime:
     def __init__(self) -> None:
         self._priorities: list[int] = []
         self._is_over = False
-        self._is_resting = self._is_postponed = False
+        self._is_resting = False
+        self._is_postponed = False
         self._waits = -1  # the result of `_count_waits()` after the last slice
         self._burst_began = 0.0  # in the thread's CPU time
 

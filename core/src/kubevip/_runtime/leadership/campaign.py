@@ -57,13 +57,13 @@ class Campaign:
         return self._tenures.content
 
     @property
-    def is_standing(self) -> bool:
+    def is_candidate(self) -> bool:
         """Whether `run` runs, and has not begun to unwind."""
         return self._tasks is not None
 
     async def run(
         self,
-        stand: Callable[[Candidacy], Awaitable[None]],
+        take_part: Callable[[Candidacy], Awaitable[None]],
         *,
         fitness: Latest[int],
         placement: Placement,
@@ -75,16 +75,16 @@ class Campaign:
 
         Only one call may run at a time.
 
-        :param stand: `Election.campaign`.
+        :param take_part: `Election.campaign`.
         :param accept: asked at each report of leadership; if it returns False, the report is ignored.
         :param fitness: see `Candidacy`, also for the remaining parameters.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope = CancelScope(shield=True)
-        standing = True
+        is_running = True
 
         def report(now: Leadership) -> None:
-            if standing and (isinstance(now, Following) or accept()):  # a late report starts nothing
+            if is_running and (isinstance(now, Following) or accept()):  # a late report starts nothing
                 self._report(now)
 
         candidacy = Candidacy(
@@ -100,7 +100,7 @@ class Campaign:
 
         async def campaign() -> None:
             with scope:
-                await stand(candidacy)
+                await take_part(candidacy)
             if not scope.cancel_called:
                 raise ElectionError(
                     f"the election gave up its candidacy for group {self._group!r} without being asked to"
@@ -112,7 +112,7 @@ class Campaign:
             try:
                 await sleep_forever()  # until cancelled, or campaign() fails
             finally:
-                standing = False
+                is_running = False
                 self._tasks = None
                 self._end()
                 await self._wait_until_silent()
@@ -155,7 +155,8 @@ class Campaign:
 
     def _end(self, valid_until: float = -math.inf) -> None:
         """End the tenure, so that a late renewal starts a new tenure. Guarded work should stop by `valid_until`."""
-        if (held := self.tenure.value) is not None:
+        held = self.tenure.value
+        if held is not None:
             # Do this first, so that the kernel's lease does not wait until thousands of tasks have been woken.
             held._move(min(held.valid_until, valid_until))
             self._put(None)

@@ -34,7 +34,10 @@ _SOURCE = "source"
 
 
 class Fitness:
-    """The fitness of one group in `value`; `reason` names the worst part. Elections get `offered`."""
+    """This node's fitness for one group: the number is in `value`, and `reason` names the worst part.
+
+    Elections get `offered`. It equals `value`, except that it is 0 on a standby whose last probe has failed.
+    """
 
     def __init__(self, tenure: Latest[Tenure | None] | None = None) -> None:
         self.value = Latest(int(Level.GOOD))
@@ -116,13 +119,13 @@ class Fitness:
         """Record that an address neither comes up nor fails. This node is then unfit for the whole group."""
         self._report_failed_try(address, Condition(STALLED, 0.0, reason))
 
-    def raised(self, address: str) -> None:
+    def note_up(self, address: str) -> None:
         """Note that an address is up."""
         self._not_up.discard(address)
         self._delayed(address).set_up(True, current_time())
         self._advance(address)
 
-    def lowered(self, address: str) -> None:
+    def note_down(self, address: str) -> None:
         """Note that an address is no longer up."""
         self._not_up.add(address)
         self._delayed(address).set_up(False, current_time())
@@ -214,7 +217,8 @@ class Fitness:
 
     def _advance(self, part: str) -> None:
         """Apply the reports of a part whose delay is over, and set a timer for its next report."""
-        if (delayed := self._parts.get(part)) is None:
+        delayed = self._parts.get(part)
+        if delayed is None:
             return
         due = delayed.advance(current_time(), self._facts.role)
         if due < math.inf:

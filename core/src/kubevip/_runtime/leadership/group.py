@@ -38,7 +38,7 @@ logger = logging.getLogger("kubevip.leadership")
 GRACE_SECONDS = 1.0
 
 #: How long an unfit leader stays out of the election, so that another node can take over.
-ASIDE_SECONDS = 2.0
+STEP_DOWN_SECONDS = 2.0
 
 #: If no other node took over, the unfit leader keeps the group this long before it steps down again. An unfit holder is
 #: better than no holder, and each attempt to step down silences the addresses.
@@ -183,11 +183,11 @@ class GroupTask:
         added = [announcer for announcer in announcers if announcer not in self._announcers]
         self._announcers += tuple(added)
         for announcer in added:
-            self._following.callback(announcer.content.follow(self._offer_again))
-            self._offer_again(announcer.content.value)
+            self._following.callback(announcer.content.follow(self._republish_fitness))
+            self._republish_fitness(announcer.content.value)
 
-    def _offer_again(self, announcer: Announcer | None) -> None:
-        """Make the election ask for `_min_failover_seconds` again, if this announcer needs time to fall silent."""
+    def _republish_fitness(self, announcer: Announcer | None) -> None:
+        """Make the election ask for `_min_failover_seconds` again, if this announcer needs time to stop answering."""
         if getattr(announcer, "soonest_takeover_seconds", 0.0):
             offered = self._state.fitness.offered
             offered.set(offered.value)
@@ -222,13 +222,13 @@ class GroupTask:
         if supports(election, SupportsFitness) and not self._group.withdraws_when_unfit:
             await campaign()
             return
-        hold = 0.0  # the first offer comes at once
+        hold = 0.0  # the first time, an unfit leader steps down at once
         while True:
             candidacy = CancelScope()
             async with create_task_group() as tg:
                 tg.start_soon(self._leave_when_barred, candidacy)
                 if not supports(election, SupportsFitness):
-                    tg.start_soon(self._offer_when_unfit, candidacy, hold)
+                    tg.start_soon(self._step_down_when_unfit, candidacy, hold)
                 with candidacy:
                     await campaign(accept=partial(self._accept, candidacy))
                 tg.cancel_scope.cancel()
@@ -239,8 +239,8 @@ class GroupTask:
             hold = HOLD_SECONDS
             name = self._group.name
             reason = fitness.reason
-            logger.warning("standing aside group=%s seconds=%.0f reason=%r", name, ASIDE_SECONDS, reason)
-            await sleep(ASIDE_SECONDS)
+            logger.warning("stepping down group=%s seconds=%.0f reason=%r", name, STEP_DOWN_SECONDS, reason)
+            await sleep(STEP_DOWN_SECONDS)
 
     def _accept(self, candidacy: CancelScope) -> bool:
         """Return whether this node may lead; if not, end the candidacy, so that the election releases."""
@@ -253,11 +253,11 @@ class GroupTask:
             await self._state.fitness.passes_checks.wait_for_change(self._state.fitness.passes_checks.value)
 
     def _min_failover_seconds(self) -> float:
-        """Return the seconds that the group's slowest announcer needs to fall silent; see `SupportsTakeover`."""
+        """Return the seconds that the group's slowest announcer needs to stop answering; see `SupportsTakeover`."""
         services: list[object] = [announcer.content.value for announcer in self._announcers]
-        return max([getattr(one, "soonest_takeover_seconds", 0.0) for one in services], default=0.0)
+        return max([getattr(it, "soonest_takeover_seconds", 0.0) for it in services], default=0.0)
 
-    async def _offer_when_unfit(self, candidacy: CancelScope, hold_seconds: float) -> None:
+    async def _step_down_when_unfit(self, candidacy: CancelScope, hold_seconds: float) -> None:
         """End the candidacy of a leader that has been unfit for `hold_seconds` without a break."""
         await self._state.campaign.tenure.wait_until(lambda tenure: tenure is not None)
         fitness = self._state.fitness.value
@@ -274,7 +274,7 @@ class GroupTask:
         is_drained = self._state.fitness.is_drained.value
         self._observers.notify(
             "fitness",
-            reason or "is well",
+            reason or "is healthy",
             group=self._group.name,
             fitness=fitness,
             reason=reason,
@@ -284,7 +284,7 @@ class GroupTask:
 
     def _why_not_candidate(self) -> str:
         """Return why this node has ended its candidacy; "" while it is a candidate."""
-        if self._state.campaign.is_standing:
+        if self._state.campaign.is_candidate:
             return ""
         if self._election.content.value is None:
             return f"election {self._group.election} was closed, to be opened again"

@@ -44,11 +44,8 @@ class RiseFallCounter:
             self._contrary_results = 0
             return False
         self._contrary_results += 1
-        if (
-            self.verdict is not None
-            and not is_certain
-            and self._contrary_results < (self._rise if is_good else self._fall)
-        ):
+        needed = self._rise if is_good else self._fall
+        if self.verdict is not None and not is_certain and self._contrary_results < needed:
             return False
         self.verdict = is_good
         self._contrary_results = 0
@@ -114,13 +111,14 @@ class NodeCheckTask:
 
     def _count(self, result: CheckResult) -> None:
         if self._counter.count(result.is_good, is_certain=result.is_certain):
-            self._change_verdict(result)
-        if weight := self._check.weight:
+            self._change_state(result)
+        weight = self._check.weight
+        if weight:
             self._fitness.report_weight(self._part, max(weight, 0) if self._failure is None else min(weight, 0))
         else:
             self._fitness.report_check(self._part, self._failure, last_probe_failed=not result.is_good)
 
-    def _change_verdict(self, result: CheckResult) -> None:
+    def _change_state(self, result: CheckResult) -> None:
         self._failure = None if result.is_good else result.reason
         if result.is_good:
             logger.info("fit group=%s", self._group)

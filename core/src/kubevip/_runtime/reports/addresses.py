@@ -76,7 +76,7 @@ class AddressReports:
             why = tenure.cause.why if tenure.cause is not None else ""
             row = self._store.vips[vip.name]
             self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage or row.last_outage)
-            self._fitness.raised(self.part)
+            self._fitness.note_up(self.part)
         self._last_announced_in = tenure
         self._campaign.flush_reports()
         self._observers.report_move(AddressAnnounced(tenure.group, outage_ms))
@@ -93,7 +93,7 @@ class AddressReports:
             self._observers.notify("withdrawn", f"{self._vip.address} withdrawn", vip=self._vip.name)
         self._update_status(is_held=False)
         if not self.is_retired:
-            self._fitness.lowered(self.part)
+            self._fitness.note_down(self.part)
 
     def report_health(self, finding: Finding) -> None:
         """Report the health of the address."""
@@ -130,7 +130,7 @@ class AddressReports:
         self._store.touch()
         if row.health.level is not health.level:
             level = health.level.name.lower()
-            self._observers.notify("health", health.reason or "is well", vip=self._vip.name, level=level)
+            self._observers.notify("health", health.reason or "is healthy", vip=self._vip.name, level=level)
 
     def _update_status(self, *, is_held: bool) -> None:
         self._is_held = is_held

@@ -51,7 +51,8 @@ class Interruptions(list[str]):
             keys = _changed_keys(old.config, new.config) if old.provider is new.provider else ["type"]
         else:
             keys = [spelt for key in _changed_keys(old, new) if (spelt := _SPELLINGS.get(key, key))]
-        if effect := _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new)):
+        effect = _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new))
+        if effect:
             self.note(new, keys, effect)
 
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 IN_AND_OUT = "Announcer duty 1 (enters announced, leaves withdrawn, also when cancelled, within its grace)"
 REPAIR = "Announcer duty 2 (repairs what others break, and reports how it does)"
 TENURE = "Announcer duty 3 (asks tenure.remaining_seconds > 0 before every frame and every renewal)"
-REFUSAL = "Announcer duty 4 (raises AnnounceError naming the address when it cannot be raised)"
+REFUSAL = "Announcer duty 4 (raises AnnounceError naming the address when it cannot be assigned)"
 
 
 @frozen(kw_only=True)
@@ -125,7 +125,7 @@ async def check_announcer(
     """Check an announcer with one address.
 
     Enters, leaves and enters again; cancels it at `cuts` moments while it enters, and while it holds; ends the tenure
-    behind its back; disturbs it. It waits for the announcer to leave, so give the test a timeout.
+    without cancelling it; disturbs it. It waits for the announcer to leave, so give the test a timeout.
 
     :param make: opens an instance, once.
     :param wire: the test's view of the announcer's effects.

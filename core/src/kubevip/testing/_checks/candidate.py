@@ -81,7 +81,7 @@ class Candidate:
         return max(now.valid_until - current_time(), 0.0) if isinstance(now, Leading) else 0.0
 
     async def run(self, election: Election) -> None:
-        """Stand until stopped; the election's exceptions pass through."""
+        """Be a candidate until stopped; the election's exceptions pass through."""
         candidacy = Candidacy(
             group=self.group,
             report=self._report,

@@ -35,7 +35,7 @@ class Edits:
     """The test's ways to edit the source's input; each is called from the event loop. None: it cannot be done."""
 
     change: Callable[[], None] | None = None
-    """Changes the input's desired state, each time again."""
+    """Changes the input's desired state, at every call."""
     touch: Callable[[], None] | None = None
     """Writes the same input again."""
     spoil: Callable[[], None] | None = None

@@ -18,12 +18,14 @@ if TYPE_CHECKING:
 
 
 @asynccontextmanager
-async def _standing(election: Election, group: str, terms: list[int], limits: Limits) -> AsyncGenerator[Candidate]:
-    stand = Candidate("this node", group, terms, limits)
+async def _running_candidate(
+    election: Election, group: str, terms: list[int], limits: Limits
+) -> AsyncGenerator[Candidate]:
+    candidate = Candidate("this node", group, terms, limits)
     async with create_task_group() as tg:
-        tg.start_soon(stand.run, election)
-        yield stand
-        await stand.stop()
+        tg.start_soon(candidate.run, election)
+        yield candidate
+        await candidate.stop()
 
 
 async def check_election(
@@ -57,12 +59,12 @@ async def check_election(
         for _ in range(2):
             async with make() as election:
                 for _ in range(2):
-                    async with _standing(election, groups[0], terms[groups[0]], limits) as stand:
-                        await stand.keeps_leading()
+                    async with _running_candidate(election, groups[0], terms[groups[0]], limits) as candidate:
+                        await candidate.keeps_leading()
         async with make() as election:
-            async with _standing(election, groups[0], terms[groups[0]], limits) as first:
+            async with _running_candidate(election, groups[0], terms[groups[0]], limits) as first:
                 held = await first.leads()
-                async with _standing(election, groups[1], terms[groups[1]], limits) as second:
+                async with _running_candidate(election, groups[1], terms[groups[1]], limits) as second:
                     await second.keeps_leading()
                 now = await first.leads()
                 seen = f"{held} of {groups[0]!r} became {now} when {groups[1]!r} came and went"

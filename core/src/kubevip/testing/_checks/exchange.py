@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream, SocketStream
 
-#: The errors that a read or write raises when the other side has gone, politely or not.
+#: The errors that a read or write raises when the other side has gone, by a close or a reset.
 GONE = (EndOfStream, BrokenResourceError, ClosedResourceError, ConnectionError)
 
 _END = b"\r\n\r\n"
 
 
 async def _read_message(stream: ByteStream) -> bytes:
-    """Read up to the end of a head and, where it announces one, of its body; b"" when the other side has gone."""
+    """Read the headers of a message, and its body if it has one; b"" when the other side has gone."""
     read = b""
     try:
         while not read.partition(_END)[1] or len(read.partition(_END)[2]) < _length(read.partition(_END)[0]):

@@ -42,7 +42,7 @@ class _Contest:
         self._group = group
         self._limits = limits
         self._tasks = tasks
-        self._standing: dict[int, Candidate] = {}
+        self._candidates: dict[int, Candidate] = {}
         self._terms: list[list[int]] = [[] for _ in elections]
         self._leader: Latest[int | None] = Latest(None)
         self._overlaps: list[str] = []
@@ -50,22 +50,22 @@ class _Contest:
     def stand(self) -> None:
         """Start a candidacy on every node that has none."""
         for node in range(len(self._elections)):
-            if node not in self._standing:
+            if node not in self._candidates:
                 self._stand(node)
 
     async def stop(self, *, but: int | None = None) -> None:
         """Cancel the candidacies."""
-        for node in [it for it in self._standing if it != but]:
-            await self._standing[node].stop()
-            del self._standing[node]
+        for node in [it for it in self._candidates if it != but]:
+            await self._candidates[node].stop()
+            del self._candidates[node]
         self._check_invariants(VALIDITY, "")
 
     async def rotate(self) -> None:
         """Cancel the leader, and restart its candidacy when another node leads. Repeat once for each node."""
         node = await self._led(RELEASE)
         for _ in self._elections:
-            await self._standing[node].keeps_leading()
-            await self._standing[node].stop()
+            await self._candidates[node].keeps_leading()
+            await self._candidates[node].stop()
             former = node
             node = await self._led(RELEASE, but=node)
             self._stand(former)
@@ -77,7 +77,7 @@ class _Contest:
         from the answer, and not from the request.
         """
         node = await self._led(REPORTS)
-        leader = self._standing[node]
+        leader = self._candidates[node]
         await leader.keeps_leading()
         await leader.keeps_leading()  # now the freezer knows the number of steps between two reports
         leader.is_disturbed = True
@@ -90,10 +90,10 @@ class _Contest:
     async def cut_off(self, cut: Callable[[int], AbstractAsyncContextManager[object]]) -> None:
         """Cut the leader off from its store: another has to lead, and afterwards the first has to be able to."""
         node = await self._led(REPORTS)
-        self._standing[node].is_disturbed = True
+        self._candidates[node].is_disturbed = True
         when = f" when node {node + 1} was cut off from its store"
         async with cut(node):
-            await self._led(REPORTS, but=node, after_seconds=self._standing[node].seconds_left, when=when)
+            await self._led(REPORTS, but=node, after_seconds=self._candidates[node].seconds_left, when=when)
         await sleep(SLACK_SECONDS)
         await self.stop(but=node)
         await self._led(RETRIES, when=" after the store could be reached again")
@@ -101,10 +101,10 @@ class _Contest:
 
     async def restart(self, restart: Callable[[], Awaitable[object]]) -> None:
         """Restart the store under a leader. Then restart it twice under one node, whose terms must not come back."""
-        leader = self._standing[await self._led(REPORTS)]
+        leader = self._candidates[await self._led(REPORTS)]
         when = " after a restart of the store"
         await leader.keeps_leading()
-        for candidate in self._standing.values():
+        for candidate in self._candidates.values():
             candidate.is_disturbed = True
         lease_seconds = leader.seconds_left
         await restart()
@@ -120,17 +120,19 @@ class _Contest:
     def _stand(self, node: int) -> Candidate:
         def check_report(candidate: Candidate) -> None:
             if candidate.is_holding:
-                others = (it for it in self._standing.values() if it.is_holding and it is not candidate)
+                others = (it for it in self._candidates.values() if it.is_holding and it is not candidate)
                 self._overlaps += (f"{it.name} and {candidate.name}" for it in others)
                 self._leader.set(node)
 
-        self._standing[node] = Candidate(f"node {node + 1}", self._group, self._terms[node], self._limits, check_report)
-        self._tasks.start_soon(self._standing[node].run, self._elections[node])
-        return self._standing[node]
+        self._candidates[node] = Candidate(
+            f"node {node + 1}", self._group, self._terms[node], self._limits, check_report
+        )
+        self._tasks.start_soon(self._candidates[node].run, self._elections[node])
+        return self._candidates[node]
 
     async def _wait_for_leader(self, seconds: float, *, but: int | None) -> int | None:
         def is_held(node: int | None) -> bool:
-            return node != but and node in self._standing and self._standing[node].is_holding
+            return node != but and node in self._candidates and self._candidates[node].is_holding
 
         with move_on_after(seconds):
             return await self._leader.wait_until(is_held)
@@ -147,7 +149,7 @@ class _Contest:
         return node
 
     def _check_invariants(self, duty: str, when: str) -> None:
-        for candidate in self._standing.values():
+        for candidate in self._candidates.values():
             candidate.check()
         for both in self._overlaps:
             require(False, duty, f"{both} held {self._group!r} at the same time{when}")
@@ -162,7 +164,7 @@ async def check_handover(
     longest_lease_seconds: float = 60.0,
     grace_seconds: float = 1.0,
 ) -> None:
-    """Check nodes that compete: never do two hold the group, whatever happens to the leader.
+    """Check that competing nodes never cause split brain, whatever happens to the leader.
 
     Cancels the leader as often as there are nodes, and halts it twice. With `store` it also cuts the leader off, and
     restarts the store. A halt stops the coroutine `campaign`, but no other task of the election; so an election that

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kubevip._contract.calls import Target
     from kubevip.abc import Check
 
-PROBE = "Check.probe (says whether the target is well; raises for no answer of the target's)"
+PROBE = "Check.probe (says whether the target is healthy; never raises because of the target)"
 CUT = "Check.probe (interval, timeout, rise and fall are the caller's, so it ends when it is cancelled)"
 
 
@@ -35,7 +35,7 @@ async def check_health_check(
     :param make: opens the check.
     :param spoil: makes the target unhealthy; it may be called again.
     :param mend: makes the target healthy.
-    :param hang: makes the target silent without an end; None: it cannot be done.
+    :param hang: makes the target stop responding; None: it cannot be done.
     :param answer_within_seconds: how long the probe of a target that answers may take.
     :raises AssertionError: naming the broken duty.
     """
@@ -65,9 +65,9 @@ async def _expect(check: Check, target: Target, is_healthy: bool, seconds: float
         require(False, PROBE, f"it raised {type(error).__name__}: {error}")
         return
     require(isinstance(result, CheckResult), PROBE, f"it returned {result!r}, which is no CheckResult")
-    state = "well" if is_healthy else "ill"
+    state = "healthy" if is_healthy else "unhealthy"
     require(result.is_good == is_healthy, PROBE, f"the target is {state}, and it said {result!r}")
-    require(is_healthy or bool(result.reason), PROBE, "the target is ill, and it did not say why")
+    require(is_healthy or bool(result.reason), PROBE, "the target is unhealthy, and it did not say why")
     require("\n" not in result.reason, PROBE, f"its reason is more than one line: {result.reason!r}")
 
 
@@ -84,7 +84,7 @@ async def _cut(check: Check, target: Target) -> None:
         tg.start_soon(probe)
         with CancelScope(deadline=current_time() + SLACK_SECONDS):
             await ended.wait()
-        require(not ended.is_set(), CUT, "the target is silent, and it returned")
+        require(not ended.is_set(), CUT, "it returned although the target does not respond")
         asked = current_time()
         scope.cancel()
         await ended.wait()

@@ -126,13 +126,13 @@ async def check_proxy(
 ) -> None:
     """Check a proxy that relays TCP connections or HTTP requests, with clients on 127.0.0.1.
 
-    It waits for the proxy to let go, so give the test a timeout.
+    It waits for the proxy to stop, so give the test a timeout.
 
     :param make: opens an instance, once.
     :param protocol: a protocol that the provider lists.
     :param options: the provider's options of an item; None: its defaults.
     :param obey_within_seconds: how long new backends, a reset or a refusal may take to show.
-    :param backend_host: an address of this machine for the backends, where the proxy has no use for loopback.
+    :param backend_host: an address of this machine for the backends, if the proxy cannot use loopback.
     :raises AssertionError: naming the duty of `kubevip.abc.Proxy` that is broken.
     """
     with plain_failures():
@@ -261,7 +261,7 @@ async def _freebind(rig: _Rig) -> None:
         ):
             pass
     except ProxyError as error:
-        raise AssertionError(f"{ENTERED}: {NOWHERE}, which is on no device yet, was refused: {error}") from error
+        raise AssertionError(f"{ENTERED}: {NOWHERE}, which is on no interface yet, was refused: {error}") from error
 
 
 async def _refuse_taken(rig: _Rig) -> None:
@@ -300,7 +300,7 @@ async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None
                 asked = current_time()
                 await standby.close()
                 took = current_time() - asked
-                require(took <= rig.obey_within_seconds, LEFT, f"closing a listener that stands by took {took:.2f} s")
+                require(took <= rig.obey_within_seconds, LEFT, f"closing a listener on standby took {took:.2f} s")
                 await rig.closed(port)
                 response = await client.answer(rig.obey_within_seconds)
                 require(
@@ -324,7 +324,9 @@ async def _refuse_standby(rig: _Rig, proxy: SupportsStandby) -> None:
         port: int = other.getsockname()[1]
         try:
             async with proxy.stand_by(rig.listener(port), _ignore):
-                raise AssertionError(f"{REFUSAL}: it stands by for 127.0.0.1:{port}, where another process listens")
+                raise AssertionError(
+                    f"{REFUSAL}: it went on standby for 127.0.0.1:{port}, where another process listens"
+                )
         except ProxyError as error:
             require(str(port) in str(error), REFUSAL, f"{str(error)!r} does not name {port}")
 
