@@ -1,49 +1,69 @@
-# Most values are options of `kubevip manifest daemonset`; the manual's page "Manifests" explains them.
+# Most values correspond to an option of `kubevip manifest daemonset`.
 
 image:
+  # The repository of kubevip's container image. No public registry has the image. Either import the image on every
+  # node under the default name, or push the image to your own registry and name that repository here.
   repository: "@REPOSITORY@"
-  # Default: the version of the chart.
+  # The tag of the image. If the tag is empty, the chart uses its own version.
   tag: ""
-  # Default: IfNotPresent; Always for the tag latest.
+  # The imagePullPolicy of the Pods. If the value is empty, the policy is IfNotPresent, or Always for the tag `latest`.
   pullPolicy: ""
+# The Secrets with the credentials for your registry, as in a Pod's spec.
+#   imagePullSecrets: [{name: my-registry}]
 imagePullSecrets: []
 
-# Addresses for the Services of each namespace, as networks or as ranges; `global` is for all other namespaces.
+# The address pools from which Services get their addresses, by namespace. The pool `global` serves every namespace that
+# has no pool of its own. Write a pool as networks or as ranges (FIRST-LAST), with commas between them. After `--set`,
+# write each comma as `\,`. If `global` is written as networks, all other pools must be written as networks, too.
 #   pools: {global: 192.168.0.96/27, shop: "192.168.0.200/29,2001:db8::/120"}
 pools: {}
-# Give addresses of the pools in the ConfigMap `kubevip` or `plndr` of this namespace.
+# Give Services addresses from the pools in your own ConfigMap. The ConfigMap must be named `kubevip` or `plndr`, and
+# must be in the namespace of the Helm release.
 existingPools: false
-# Take pools, advertisements and peers from MetalLB's objects: true, or their namespace if it is not metallb-system.
+# Read address pools, advertisements and BGP peers from MetalLB's objects. Set true if the objects are in the namespace
+# metallb-system; otherwise set the name of their namespace. You cannot combine this value with `bgp`.
 metallb: false
-# Close all other ports of a Service's address, such as sshd's. With `metallb` they are always closed.
+# Accept only a Service's own ports at the Service's address. Without this value, the node's own servers, such as sshd,
+# also answer at that address. With `metallb`, the other ports are always closed.
 onlyServicePorts: false
-# Let nodes that are excluded from load balancers hold addresses, too; a cluster without workers needs that.
+# If no other node can hold an address, use a node that is labelled as excluded from load balancers. A kubeadm cluster
+# without worker nodes needs this value. You cannot combine this value with `vip` or `bgp`.
 lastResort: false
-# Spread the addresses over the nodes: true or false. auto: only with `metallb`.
+# With true, kubevip spreads the addresses of Services over the nodes. With false, one node holds all addresses. With
+# auto, kubevip spreads the addresses only if `metallb` is set. You cannot combine true with `vip` or `bgp`.
 spread: auto
 
-# An address of the API servers. The Pods then run on the control plane, and serve Services only if a value above
-# gives them pools. For Services on all nodes, install the chart a second time without `vip`.
+# A virtual IP for the Kubernetes API servers. With this value, the Pods run only on the control plane nodes. They elect
+# the holder of the virtual IP by a Lease; with `bgp`, every healthy node announces the virtual IP instead. These Pods
+# also serve Services if you set `pools`, `existingPools` or `metallb`. To serve Services from all nodes, install the
+# chart a second time without `vip`.
 vip: ""
-# With `vip`: kubeadm, k3s, rke2, k0s or talos.
+# The tool that installed the cluster: kubeadm, k3s, rke2, k0s or talos. This value matters only with `vip`, because it
+# determines how kubevip checks the health of the API server.
 installer: kubeadm
 
-# The network device of the addresses; auto: the one whose subnet has the address.
+# The network interface to which the nodes assign the addresses. With auto, a node uses the interface whose subnet
+# contains the address.
 interface: auto
 
-# Announce by BGP in the place of ARP. It is the section of the announcer `bgp`; `secret` names a Secret whose key
-# `password` is the peers' password.
+# Announce the addresses by BGP instead of ARP. The value takes the keys of `announcers.bgp` in kubevip's configuration.
+# The additional key `secret` names a Secret that contains the BGP password under the key `password`.
 #   bgp: {asn: 65001, peers: [{address: 192.168.0.1, asn: 65000}]}
 bgp: {}
 
-# Serve metrics, with annotations for Prometheus.
+# Serve Prometheus metrics on every node, without authentication, and annotate the Pods for scraping. The port is 2114,
+# or 2112 if you set `vip`.
 metrics: false
 
-# Each of these replaces the Pods' default.
+# The resource requests and limits of kubevip's container. This value replaces the default, which requests 128Mi of
+# memory and 250m of CPU (50m with `vip`). With `bgp` or `metallb`, the default requests 192Mi and 250m.
 resources: {}
+# The labels of the nodes on which kubevip runs. This value replaces the default, which selects all Linux nodes.
 nodeSelector: {}
+# The taints that kubevip's Pods tolerate. This value replaces the default, which tolerates all taints.
 tolerations: []
 
-# Merged into the configuration file; a list replaces a list.
+# Further settings, in the format of kubevip's configuration file. The chart merges them into the configuration that it
+# generates. A list in this value replaces the generated list instead of extending it.
 #   config: {elections: {raft: {timing: relaxed}}}
 config: {}

@@ -18,9 +18,11 @@ def add_kubeconfig_options(parser: argparse.ArgumentParser) -> None:
         "--kubeconfig",
         metavar="FILE",
         type=Path,
-        help="a file of kubectl's format (default: KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
+        help="the kubeconfig file (default: KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
     )
-    parser.add_argument("--context", metavar="NAME", help="one of its contexts (default: its current one)")
+    parser.add_argument(
+        "--context", metavar="NAME", help="the kubeconfig context to use (default: the current context)"
+    )
 
 
 def find_kubeconfig(args: argparse.Namespace) -> Path | None:

@@ -34,26 +34,33 @@ ANSWER_SECONDS = 30.0
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options."""
-    parser.add_argument("--json", action="store_true", help="print JSON")
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help=(
+            "print JSON with the keys pools, outside (addresses that are in no pool), others (addresses that nodes "
+            "or other Services use), waiting, changes, problems and differences"
+        ),
+    )
     add_kubeconfig_options(parser)
     parser.add_argument(
         "--namespace",
         metavar="NAME",
         default=NAMESPACE,
-        help="the namespace of the ConfigMap of pools (default: kube-system)",
+        help="the namespace of the ConfigMaps that define the pools (default: kube-system)",
     )
     parser.add_argument(
         "--configmap",
         metavar="NAME",
         action="append",
-        help="its name; may be repeated (default: kubevip-pools, plndr, kubevip)",
+        help="a ConfigMap that defines pools; may be repeated (default: kubevip-pools, plndr, kubevip)",
     )
     parser.add_argument(
         "--metallb",
         metavar="NAMESPACE",
         nargs="?",
         const="metallb-system",
-        help="also read MetalLB's objects (in metallb-system, unless a namespace is named)",
+        help="also read MetalLB's objects in NAMESPACE, or in metallb-system if you name no namespace",
     )
 
 

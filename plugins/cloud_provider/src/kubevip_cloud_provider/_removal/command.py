@@ -49,11 +49,14 @@ _ROLES = Resource(group="rbac.authorization.k8s.io", plural="clusterroles", kind
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options."""
-    parser.add_argument("--dry-run", action="store_true", help="list the objects, and change none")
+    parser.add_argument("--dry-run", action="store_true", help="only list the objects that the command would change")
     parser.add_argument(
         "--keep-addresses",
         action="store_true",
-        help="leave each Service's addresses in its status and in kube-vip's annotation, for the next load balancer",
+        help=(
+            "keep each Service's addresses for the next load balancer: leave them in the status, and write them "
+            "into the annotation kube-vip.io/loadbalancerIPs if the Service requests no address"
+        ),
     )
     add_kubeconfig_options(parser)
 

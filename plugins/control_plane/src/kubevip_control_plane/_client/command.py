@@ -26,17 +26,28 @@ if TYPE_CHECKING:
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options."""
     names = [name for name, installer in INSTALLERS.items() if installer.client is not None]
-    parser.add_argument("--installer", choices=names, required=True, help="the cluster's installer")
+    parser.add_argument(
+        "--installer",
+        choices=names,
+        required=True,
+        help=(
+            "the tool that installed the cluster; its CA signs the certificate, for the user kubevip-static-pod. "
+            "Signing opens no connection, and needs the extra keys"
+        ),
+    )
     parser.add_argument(
         "--out",
         metavar="DIR",
         default=CLIENT_DIRECTORY,
-        help=f"the directory to write to (default: {CLIENT_DIRECTORY})",
+        help=f"the directory for tls.crt, tls.key and kubeconfig (default: {CLIENT_DIRECTORY})",
     )
     parser.add_argument(
         "--grant",
         metavar="NAMESPACE",
-        help="let the installer grant it the rights of `kubevip manifest rbac` in this namespace (default: no rights)",
+        help=(
+            "also give the certificate's user the permissions of `kubevip manifest rbac` for this namespace, by "
+            "writing a manifest into the directory that the installer applies (default: no permissions)"
+        ),
     )
 
 

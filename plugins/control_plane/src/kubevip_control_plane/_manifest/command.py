@@ -37,9 +37,9 @@ _KUBE_VIP_HELP = (
 )
 
 _PURPOSES: Mapping[str, str] = {
-    "pod": "print a static Pod for the nodes of the control plane; it starts without an API server",
-    "daemonset": "print a DaemonSet for the nodes of the control plane; with --services for Services, on all nodes",
-    "deployment": "print a Deployment that holds the addresses in the ConfigMap of one namespace",
+    "pod": "print a static Pod for a control plane node; the Pod starts without an API server",
+    "daemonset": "print a DaemonSet for the control plane nodes, or with --services for Services on all nodes",
+    "deployment": "print a Deployment that serves the addresses listed in the ConfigMap of one namespace",
     "rbac": "print a service account with the permissions for a kubevip that runs outside the cluster",
 }
 
@@ -65,9 +65,18 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_policy(it)
         elif kind == "deployment":
             it.add_argument(
-                "--configmap", metavar="NAME", default="plndr", help="the ConfigMap with the addresses (default: plndr)"
+                "--configmap",
+                metavar="NAME",
+                default="plndr",
+                help="the ConfigMap that lists the addresses to serve (default: plndr)",
             )
-            it.add_argument("--replicas", metavar="N", type=int, default=3, help="how many Pods to run (default: 3)")
+            it.add_argument(
+                "--replicas",
+                metavar="N",
+                type=int,
+                default=3,
+                help="the number of Pods; each Pod runs on a different node (default: 3)",
+            )
             _add_interface(it)
         else:
             _add_metrics(it)
@@ -77,9 +86,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
         if kind == "pod":
             _add_vip(it)
             _add_interface(it)
-            purpose = "this is the first node of the control plane: it holds the address alone until others join"
+            purpose = (
+                "use this on the first control plane node only; that node holds the virtual IP alone until other nodes "
+                "join"
+            )
             it.add_argument("--first", action="store_true", help=purpose)
-            purpose = "a private key that all nodes of the control plane have, and no others (default: that of the CA)"
+            purpose = (
+                "the private key from which the nodes derive their raft certificates; all control plane nodes must "
+                "have this file, and no other machine (default: the key of the cluster's CA)"
+            )
             it.add_argument("--shared-key", metavar="FILE", help=purpose)
         if kind == "daemonset":
             _add_addresses(it)
@@ -88,21 +103,31 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
     default = _DEFAULT_ELECTIONS[kind].value
-    with_bgp = "; with --bgp-as: anycast, all fit nodes" if kind in ("pod", "daemonset") else ""
+    with_bgp = (
+        "; with --bgp-as: anycast, in which every healthy node announces the addresses"
+        if kind in ("pod", "daemonset")
+        else ""
+    )
     parser.add_argument(
-        "--namespace", metavar="NAME", default=namespace, help=f"the namespace of the objects (default: {namespace})"
+        "--namespace",
+        metavar="NAME",
+        default=namespace,
+        help=f"the namespace of the printed objects (default: {namespace})",
     )
     parser.add_argument(
         "--election",
         choices=[it.value for it in ElectionKind if it is not ElectionKind.ANYCAST or kind in ("pod", "daemonset")],
-        help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {default}{with_bgp})",
+        help=(
+            "how the nodes elect the holder of an address: raft elects among the nodes themselves, and k8s uses a "
+            f"Kubernetes Lease; a Deployment must use k8s (default: {default}{with_bgp})"
+        ),
     )
-    of_no_use = "no effect: RBAC objects name no image"
+    of_no_use = "has no effect, because RBAC objects name no image"
     parser.add_argument(
         "--image",
         metavar="REFERENCE",
         default=DEFAULT_IMAGE,
-        help=of_no_use if kind == "rbac" else f"the image to run (default: {DEFAULT_IMAGE})",
+        help=of_no_use if kind == "rbac" else f"the container image to run (default: {DEFAULT_IMAGE})",
     )
 
 
@@ -111,7 +136,10 @@ def _add_cluster(parser: argparse.ArgumentParser) -> None:
         "--installer",
         choices=[*INSTALLERS, TALOS],
         default="kubeadm",
-        help="the cluster's installer (default: kubeadm)",
+        help=(
+            "the tool that installed the cluster; it determines where the Pod finds the cluster's certificates "
+            "(default: kubeadm)"
+        ),
     )
     parser.add_argument(
         "--api-port",
@@ -123,12 +151,18 @@ def _add_cluster(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timing",
         choices=TIMINGS,
-        help="with raft: how soon a silent node is replaced; relaxed suits slow or overloaded nodes (default: default)",
+        help=(
+            "with raft: how quickly an unreachable node loses its addresses; choose relaxed for slow or overloaded "
+            "nodes (default: default)"
+        ),
     )
 
 
 def _add_interface(parser: argparse.ArgumentParser) -> None:
-    purpose = "the network interface of the addresses (default: auto, the interface whose subnet has the address)"
+    purpose = (
+        "the network interface to which the addresses are assigned (default: auto, the interface whose subnet "
+        "contains the address)"
+    )
     parser.add_argument("--interface", metavar="DEVICE", default="auto", help=purpose)
 
 
@@ -139,8 +173,9 @@ def _add_metrics(parser: argparse.ArgumentParser) -> None:
         const=True,
         metavar="ADDRESS:PORT",
         help=(
-            "serve metrics for Prometheus on every node, to everybody who reaches it "
-            f"(default: no; alone: {METRICS} with --vip, else {SERVICES_METRICS})"
+            "serve Prometheus metrics on every node, without authentication, and annotate the Pods for scraping; "
+            f"without ADDRESS:PORT, listen on {METRICS} if you give --vip, and on {SERVICES_METRICS} otherwise "
+            "(default: no metrics)"
         ),
     )
 
@@ -150,7 +185,10 @@ def _add_vip(parser: argparse.ArgumentParser) -> None:
         "--vip",
         action="append",
         metavar="ADDRESS[/PREFIX]",
-        help="a virtual IP of the API servers; may be repeated (default: each node reads /etc/kubevip/config.yaml)",
+        help=(
+            "a virtual IP for the Kubernetes API servers; may be repeated. Without --vip and --services, each Pod "
+            "reads /etc/kubevip/config.yaml on its node"
+        ),
     )
 
 
@@ -158,48 +196,73 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
     _add_vip(parser)
     _add_interface(parser)
     parser.add_argument(
-        "--members", metavar="NAME=ADDRESS,...", help="the nodes of the control plane; needed with --vip and raft"
+        "--members",
+        metavar="NAME=ADDRESS,...",
+        help=(
+            "the names and addresses of the control plane nodes; required for --vip with raft. Each node must have "
+            "its raft certificates in /etc/kubevip/pki"
+        ),
     )
     parser.add_argument(
         "--services",
         action="store_true",
-        help="hold the addresses of Services of type LoadBalancer; without --vip nothing else, and on every node",
+        help=(
+            "serve Services of type LoadBalancer; the Pods run on every node, or with --vip only on the control "
+            "plane nodes"
+        ),
     )
     parser.add_argument(
-        "--addresses", metavar="NETWORK,...", help="the networks that Services may take addresses from (default: all)"
+        "--addresses",
+        metavar="NETWORK,...",
+        help="with --services: serve only addresses in these networks (default: all addresses)",
     )
     parser.add_argument(
         "--share",
         action="append",
         metavar="ADDRESS",
-        help="let Services use the other ports of this address of the control plane; may be repeated",
+        help=(
+            "with --services: let Services use this virtual IP of the control plane, on all ports except the API "
+            "servers' port; may be repeated"
+        ),
     )
     parser.add_argument(
         "--balance",
         choices=BALANCES,
-        help="with --services: the balancer of the endpoints (default: kube-proxy)",
+        help=("with --services: the program that balances connections over a Service's Pods (default: kube-proxy)"),
     )
     parser.add_argument(
         "--last-resort",
         action="store_true",
-        help="with --services: excluded nodes hold the addresses that no other node can hold",
+        help=(
+            "with --services: if no other node can hold an address, use a node that is labelled as excluded from "
+            "load balancers; a kubeadm cluster without worker nodes needs this option"
+        ),
     )
     parser.add_argument(
         "--spread",
         action=argparse.BooleanOptionalAction,
-        help="with --services and raft: spread the addresses over the nodes (default: only with --metallb)",
+        help=(
+            "with --services and raft, and without --vip: spread the addresses over the nodes, instead of putting "
+            "all addresses on one node (default: on with --metallb, otherwise off)"
+        ),
     )
     parser.add_argument(
         "--only-service-ports",
         action="store_true",
-        help="with --services: close all other ports of a Service's address, such as sshd's (always with --metallb)",
+        help=(
+            "with --services: accept only a Service's own ports at its address, so that the node's servers, such as "
+            "sshd, do not answer there (always on with --metallb)"
+        ),
     )
     parser.add_argument(
         "--load-balancer-class",
         metavar="NAME",
-        help="with --services: serve this class, and Services without one (default: kube-vip's, unless --metallb)",
+        help=(
+            "with --services: serve the Services of this loadBalancerClass, in addition to the Services without a "
+            "class (default: kube-vip.io/kube-vip-class; with --metallb: kubevip.io/kubevip)"
+        ),
     )
-    _add_policy(parser, "; with raft, which always does, take them over from Pods that elect by Leases")
+    _add_policy(parser, ". With raft you need this option only while you switch from --election k8s")
 
 
 def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
@@ -208,29 +271,45 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
         "--pool",
         action="append",
         metavar="NAMESPACE=RANGE",
-        help="give Services of a namespace (global: of the others) addresses of this network; may be repeated",
+        help=(
+            "give the Services in NAMESPACE addresses from RANGE, which is a network or FIRST-LAST; the name global "
+            "stands for all namespaces without their own pool; may be repeated"
+        ),
     )
     parser.add_argument(
         "--existing-pools",
         action="store_true",
-        help="give Services addresses of the pools that the cluster has already, and leave their ConfigMap alone",
+        help=(
+            "give Services addresses from the pools in your own ConfigMap, named kubevip or plndr; the manifest "
+            "does not change that ConfigMap"
+        ),
     )
     parser.add_argument(
         "--metallb",
         metavar="NAMESPACE",
         nargs="?",
         const="metallb-system",
-        help="take pools, advertisements and peers from MetalLB's objects (in metallb-system, unless one is named)",
+        help=(
+            "read address pools, advertisements and BGP peers from MetalLB's objects in NAMESPACE, or in "
+            "metallb-system if you name no namespace"
+        ),
     )
-    parser.add_argument("--dhcp", action="store_true", help="ask a DHCP server for Services with the address 0.0.0.0")
+    parser.add_argument(
+        "--dhcp",
+        action="store_true",
+        help="get an address from a DHCP server for each Service that requests the address 0.0.0.0",
+    )
     parser.add_argument(
         "--namespace-lists",
         action="store_true",
-        help="also list each namespace's addresses in its ConfigMap plndr; grants the right to create any ConfigMap",
+        help=(
+            "also list the addresses of each namespace in its ConfigMap plndr, for the Pods of `kubevip manifest "
+            "deployment`; this permits kubevip to create any ConfigMap"
+        ),
     )
-    purpose = f"also serve Services of externalTrafficPolicy Local{otherwise}"
-    rights = "grants access to all Leases of the namespace"
-    parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}")
+    purpose = "with --election k8s: also serve Services that have externalTrafficPolicy: Local"
+    rights = "this permits kubevip to change all Leases in its namespace"
+    parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}{otherwise}")
 
 
 def run(args: argparse.Namespace, client: Client) -> int:

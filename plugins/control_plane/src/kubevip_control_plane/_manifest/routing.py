@@ -51,16 +51,31 @@ class Routing:
 
 def add_options(parser: argparse.ArgumentParser, *, is_static: bool) -> None:
     """Add the options; a static Pod can refer to no Secret, and reads no Node."""
-    purpose = "announce the addresses by BGP from this AS; every fit node announces, unless --election is given"
+    purpose = (
+        "announce the addresses by BGP instead of ARP, with this AS number for the nodes. The addresses are "
+        "assigned to lo, and every healthy node announces them unless you give --election"
+    )
     parser.add_argument("--bgp-as", metavar="N", help=purpose)
-    purpose = f"a router by address, or by interface if unnumbered, and its AS; may be repeated. Options: {_OPTIONS}"
+    purpose = (
+        "a BGP router to peer with; may be repeated. ROUTER is an address, or an interface for unnumbered BGP. "
+        "AS is a number, internal or external. The options are bfd, dual (both IP families), passive, "
+        "multihop=N, port=N, hold=SECONDS and source=ADDRESS. To peer from certain nodes only, add node=NAME or "
+        "label=KEY=VALUE, as often as needed; label needs --services without --vip"
+    )
     parser.add_argument("--bgp-peer", action="append", metavar="ROUTER=AS[,OPTION...]", help=purpose)
-    purpose = "a community of all routes, such as 65000:100; may be repeated"
+    purpose = "a BGP community to attach to all routes, such as 65000:100; may be repeated"
     parser.add_argument("--bgp-community", action="append", metavar="COMMUNITY", help=purpose)
-    parser.add_argument("--bgp-password-file", metavar="FILE", help="a file of each node with the peers' password")
+    parser.add_argument(
+        "--bgp-password-file", metavar="FILE", help="a file on each node that contains the BGP password"
+    )
     if not is_static:
-        parser.add_argument("--bgp-secret", metavar="NAME", help="a Secret whose key password is the peers' password")
-        purpose = "with --services alone: also peer as kube-vip's annotations PREFIX/peer-ip and so on of each Node say"
+        parser.add_argument(
+            "--bgp-secret", metavar="NAME", help="a Secret that contains the BGP password under the key `password`"
+        )
+        purpose = (
+            "with --services and without --vip: also read BGP peers from kube-vip's annotations on each Node, such "
+            "as PREFIX/peer-ip"
+        )
         parser.add_argument("--bgp-annotations", metavar="PREFIX", help=purpose)
 
 
