@@ -496,12 +496,13 @@ import kubevip._daemon.node as node
 from functools import cache
 from importlib import metadata
 from kubevip._cli.main import main
+from kubevip._runtime.reconciler import Reconciler
 
 async def hang(reconciler, wanted):
     with CancelScope(shield=True):
         await sleep_forever()
 
-node.Reconciler.run, node.HARD_STOP_SECONDS = hang, 1
+Reconciler.run, node.HARD_STOP_SECONDS = hang, 1
 (heard, keeper), (_, said), (owed, owes) = os.pipe(), os.pipe(), os.pipe()
 os.close(keeper)
 os.environ["KUBEVIP_KEEPER"] = f"{heard},{said},{owed},{owes}"

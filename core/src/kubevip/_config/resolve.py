@@ -325,7 +325,7 @@ class _Resolver:
             balancer = written
             places = written.places
             unknown = (it for it in written.bind_to if it not in configured and it not in names)
-            own = next(filter(None, map(_parse, unknown)), None)
+            own = next((address for address in map(_parse, unknown) if address is not None), None)
             if own:
                 balancer = evolve(written, bind_to=(), own_address=own)
                 if written.bind_to[1:]:

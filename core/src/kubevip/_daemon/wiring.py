@@ -71,11 +71,18 @@ class Core:
             editors=(self._given_backends, DrainedWeights(host.drained_backends)),
             notify=self.observers.notify,
         )
+
+        def marks(group: str) -> Sequence[str]:
+            return self.reconciler.marks(group)
+
+        def why_nobody_leads(election: str, group: str) -> str:
+            return self.reconciler.why_nobody_leads(election, group)
+
         host = evolve(
             host,
             config_digest=lambda: self.store.config_digest,
-            marks=lambda group: self.reconciler.marks(group),
-            why_nobody_leads=lambda election, group: self.reconciler.why_nobody_leads(election, group),
+            marks=marks,
+            why_nobody_leads=why_nobody_leads,
             history=self.observers.history,
         )
         self.context = Context(

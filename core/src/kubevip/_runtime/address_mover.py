@@ -49,7 +49,7 @@ logger = logging.getLogger("kubevip.takeover")
 class _OneByOne:
     """The adapter for announcers that have only `announce`: it leaves each address of a batch to the address's task."""
 
-    async def raise_all(self, assignments: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
+    async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         return ()
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:

@@ -53,8 +53,10 @@ class PersistentMap(Mapping[K, V]):
         return self._size
 
     def __iter__(self) -> Iterator[K]:
-        entry = [pair for branch in self._branches for leaf in branch for pair in leaf.items()]
-        return iter([key for key, _ in sorted(entry, key=lambda pair: pair[1].order)])
+        if not self._size:  # there are thousands of empty maps, and each has 4,096 leaves
+            return iter(())
+        entries = [pair for branch in self._branches for leaf in branch for pair in leaf.items()]
+        return iter([key for key, _ in sorted(entries, key=lambda pair: pair[1].order)])
 
     def __eq__(self, other: object) -> bool:
         """Compare with another mapping; of a related mapping only the differing entries are compared."""
