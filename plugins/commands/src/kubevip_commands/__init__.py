@@ -1,1 +1,1 @@
-"""The commands `check`, `plan`, `doctor`, `help` and `completion`."""
+"""The commands `check`, `plan`, `doctor`, `history`, `events`, `help` and `completion`, and the history observer."""

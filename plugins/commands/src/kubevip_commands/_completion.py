@@ -1,7 +1,7 @@
-"""`kubevip completion SHELL`: a script that lets a shell complete commands and options.
+"""`kubevip completion SHELL` prints a script that completes commands and options in bash, zsh or fish.
 
-The script has all words in it, the installed plugins' too, so that no Python starts when the user presses Tab.
-The shell completes everything else, such as the name of a file, as it always does.
+The script contains all commands and options, including those of the installed plugins, so pressing Tab does not start
+Python. For other words, such as file names, the shell uses its default completion.
 """
 
 from __future__ import annotations
@@ -16,12 +16,15 @@ if TYPE_CHECKING:
 
 
 def _paths(grammar: Iterable[Syntax]) -> list[str]:
-    """Return all commands as they are typed: "kubevip raft keys". Not `help`: any other command may follow that."""
+    """Return every command as a user types it, such as "kubevip raft keys".
+
+    `kubevip help` is omitted, so that the script completes the name of any command after `help`.
+    """
     return [" ".join(syntax.path) for syntax in grammar if syntax.path[1:] != ("help",)]
 
 
 def _values(syntax: Syntax) -> Iterator[tuple[Sequence[str], Sequence[str]]]:
-    """Yield the names of each option that takes a value, and the values if they are known."""
+    """For each option that takes a value, yield the option's names and its choices. The choices may be empty."""
     return ((option.names, option.choices) for option in syntax.options if option.value)
 
 
@@ -60,7 +63,7 @@ def bash(grammar: Sequence[Syntax]) -> str:
 
 
 def zsh(grammar: Sequence[Syntax]) -> str:
-    """Return the script for zsh: sourced, or a file `_kubevip` in its `fpath`."""
+    """Return the script for zsh. It works both when sourced and when saved as `_kubevip` in the `fpath`."""
     lines = [
         "#compdef kubevip",
         "_kubevip() {",

@@ -1,4 +1,4 @@
-"""`kubevip doctor` lists the problems of this machine and of its connections, each with its consequence and remedy."""
+"""`kubevip doctor` diagnoses this machine, and prints each problem with its consequence and a fix."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from kubevip import Outlook
     from kubevip.cli import Answer, Options, ResolvedInstance, Survey
 
-#: How long the daemon may take to answer, and a provider to examine the machine. Providers work side by side.
+#: The timeout for the daemon's answer.
 _TIMEOUT_SECONDS = 5.0
+#: The timeout for each provider's examination. All providers run concurrently.
 LONGEST_SECONDS = 15.0
 DAY_SECONDS = 86400
 _GOOD = "ok"
@@ -34,7 +35,10 @@ _BAD = "!!"
 
 
 def diagnose(surveyed: Survey) -> tuple[str, int]:
-    """Examine this machine; return the text, and the exit status: 0, 1 for a bad finding, 78 for a bad file."""
+    """Examine this machine, and return the report and the exit status.
+
+    The exit status is 78 if the configuration has an error, 1 if there is any other problem, and 0 otherwise.
+    """
     status, daemon = _ask_daemon(surveyed.options)
     parts = [
         ("daemon", daemon),
@@ -50,7 +54,7 @@ def diagnose(surveyed: Survey) -> tuple[str, int]:
 
 
 def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
-    """Yield the lines of some findings, the good ones last."""
+    """Yield the report lines for the findings of one component, with the problems first."""
     for finding in sorted(findings, key=lambda it: it.is_good):
         mark = _GOOD if finding.is_good else _BAD
         yield from _wrapped(f"{mark}  {name}: ", finding.fact)
@@ -71,10 +75,13 @@ def _wrapped(start: str, said: str) -> list[str]:
 
 
 def _clock(file: str) -> Iterator[Finding]:
-    """Compare the clock with the file's time, which is in the past: a board without a battery begins in 1970."""
+    """Report a clock that is earlier than the modification time of the configuration file.
+
+    A machine without a battery for its clock starts in 1970, and then considers all certificates not yet valid.
+    """
     try:
         saved = Path(file).stat().st_mtime
-    except OSError:  # standard input, or the environment
+    except OSError:  # the configuration came from standard input or from environment variables
         return
     now = time.time()  # noqa: TID251 -- the clock itself is examined
     if now < saved - DAY_SECONDS:
@@ -86,7 +93,7 @@ def _clock(file: str) -> Iterator[Finding]:
 
 
 def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence[Finding]]:
-    """Return the status of the daemon, None if it gives none; and its problems as findings."""
+    """Return the daemon's status, and its problems as findings. The status is None if the daemon does not answer."""
     try:
         status = part(
             {"status": Client(options.state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "status"
@@ -109,9 +116,9 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
 
 
 async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:
-    """Return the findings of each provider that can examine the machine, by names such as "election raft".
+    """Let all providers examine the machine concurrently. Return their findings by name, such as "election raft".
 
-    :param status: the status of the running daemon; None: no daemon runs.
+    :param status: the status of the running daemon, or None if no daemon runs.
     """
     found: dict[str, Sequence[Finding]] = {}
 
@@ -123,13 +130,13 @@ async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) ->
         by_name[f"{answer.instance.kind.value} {answer.instance.name}"].append(answer)
     async with anyio.create_task_group() as tg:
         for name, answers in by_name.items():
-            found[name] = ()  # keeps its place
+            found[name] = ()  # fixes the order of the report, whichever provider finishes first
             tg.start_soon(examine, name, answers[0].instance, evolve(_join_outlooks(answers), status=status))
     return found
 
 
 def _join_outlooks(answers: Sequence[Answer]) -> Outlook:
-    """Return one outlook on all virtual IPs and load balancers that an instance was asked about."""
+    """Merge the inputs of one provider instance, so that it examines all its virtual IPs and load balancers at once."""
     vips = {vip.name: vip for it in answers for vip in it.outlook.vips}
     balancers = {balancer.name: balancer for it in answers for balancer in it.outlook.load_balancers}
     return evolve(answers[0].outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))

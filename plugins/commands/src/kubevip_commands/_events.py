@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-#: The pause after each answer, for each group in it: with thousands the daemon must not answer all the time.
+#: The pause after each answer of the daemon, per group. It limits the daemon's load when there are thousands of groups.
 REST_SECONDS = 0.0001
 
 
 def print_events(socket: Path, group: str | None) -> None:
-    """Print the state of each group, and then its changes, until interrupted or until nobody reads them."""
+    """Print the current state of each group, and then each change, until interrupted or until the output is closed."""
     known: Mapping[str, GroupRow] = {}
     for number, groups in enumerate(follow(socket, group)):
         if group and not groups and number == 0:
@@ -31,7 +31,7 @@ def print_events(socket: Path, group: str | None) -> None:
 
 
 def compare(before: Mapping[str, GroupRow], now: Mapping[str, GroupRow]) -> Iterator[dict[str, object]]:
-    """Yield the events between two answers. A group that is missing now has no known holder."""
+    """Yield the events that lead from `before` to `now`. A group that is missing from `now` has no known holder."""
     for name in {**before, **now}:
         old = before.get(name)
         new = now.get(name, GroupRow())

@@ -1,7 +1,7 @@
-"""Describes the commands and options of `kubevip`, read off its parsers: for completions and the manual page.
+"""Extracts the commands and options of `kubevip` from its argparse parsers, for shell completion and the manual page.
 
-argparse has no public way to list a parser's arguments; argcomplete, shtab and sphinx-argparse read the same private
-attributes as this module.
+argparse has no public API that lists a parser's arguments. This module therefore reads the same private attributes as
+argcomplete, shtab and sphinx-argparse.
 """
 
 from __future__ import annotations
@@ -16,13 +16,17 @@ from kubevip.cli import whole_parser
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-#: Words of the command line: ("kubevip", "raft", "keys").
+#: The words that name a command, such as ("kubevip", "raft", "keys").
 Path = tuple[str, ...]
 
 
 @frozen(kw_only=True)
 class Argument:
-    """An option, by all its names, or an argument without one. `value` is how its value is shown, "" for none."""
+    """An option or a positional argument of a command.
+
+    `names` has all spellings of an option, and is empty for a positional argument. `value` is the placeholder for the
+    value in the help text, or "" if the option takes no value.
+    """
 
     names: tuple[str, ...] = ()
     value: str = ""
@@ -32,7 +36,7 @@ class Argument:
 
 @frozen(kw_only=True)
 class Syntax:
-    """The arguments of one command; `commands` are its subcommands, each with its summary."""
+    """The syntax of one command. `commands` maps the name of each subcommand to its summary."""
 
     path: Path
     summary: str = ""
@@ -41,21 +45,21 @@ class Syntax:
 
     @property
     def options(self) -> tuple[Argument, ...]:
-        """The arguments that have names."""
+        """The options of the command, without its positional arguments."""
         return tuple(argument for argument in self.arguments if argument.names)
 
 
 def read_grammar() -> tuple[Syntax, ...]:
-    """Return the syntax of the whole command, then of each subcommand, the plugins' included."""
+    """Return the syntax of `kubevip` itself, followed by the syntax of every subcommand, including those of plugins."""
     return tuple(_read_syntaxes(whole_parser(), ("kubevip",)))
 
 
 def _read_syntaxes(parser: argparse.ArgumentParser, path: Path) -> Iterator[Syntax]:
-    """Yield the syntax of `parser`, then that of each of its subcommands."""
+    """Yield the syntax of `parser`, and then of its subcommands, recursively."""
     arguments: list[Argument] = []
     inner: dict[str, argparse.ArgumentParser] = {}
     summaries: dict[str, str] = {}
-    actions: Sequence[Any] = parser._actions  # Any: argparse describes none of this
+    actions: Sequence[Any] = parser._actions  # Any: these private classes of argparse are undocumented
     for action in actions:
         if isinstance(action, argparse._SubParsersAction):
             nested = cast("Any", action)

@@ -1,4 +1,4 @@
-"""`kubevip help --man`: the manual page, made of the same texts as `--help`; see man(7) for the language."""
+"""`kubevip help --man` generates the manual page from the `--help` texts. man(7) describes the output format."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ if TYPE_CHECKING:
     from kubevip_commands._grammar import Argument, Syntax
 
 _DESCRIPTION = """\
-kubevip keeps virtual IP addresses up on one of several machines, and balances connections to them. One daemon runs on
-each machine, `kubevip run`; all other commands look at a file or speak to that daemon."""
+kubevip keeps virtual IP addresses up on one of several machines, and balances connections to them. `kubevip run` starts
+the daemon, which runs on each machine. Most other commands read a configuration file or talk to that daemon."""
 
 _FILES = {
-    "/etc/kubevip/config.yaml": "the configuration, where neither --config nor KUBEVIP_CONFIG names another one",
-    "/etc/kubevip/pki": "the keys with which members of a raft group speak to each other",
-    "/var/lib/kubevip": "the state of the daemon; that of another instance is in /var/lib/kubevip-INSTANCE",
+    "/etc/kubevip/config.yaml": "the configuration, unless --config or KUBEVIP_CONFIG names another file",
+    "/etc/kubevip/pki": "the certificates with which the members of a raft cluster authenticate each other",
+    "/var/lib/kubevip": "the state directory of the daemon; another instance uses /var/lib/kubevip-INSTANCE",
 }
 
 _EXIT = {
-    "0": "good",
-    "1": "it ran, and the result is bad",
-    "2": "the command line is wrong",
-    "69": "no daemon answers",
-    "77": "the machine does not permit it",
-    "78": "the configuration or a plugin is refused",
+    "0": "the command succeeded",
+    "1": "the command ran, but found a problem or was rejected",
+    "2": "the command line is invalid",
+    "69": "the daemon does not respond",
+    "77": "the machine does not permit the operation",
+    "78": "kubevip rejected the configuration or a plugin",
 }
 
 
 def manual(grammar: Sequence[Syntax], version: str) -> str:
-    """Return the page; `grammar` is that of the whole command, then of each subcommand."""
+    """Return the manual page as roff source. `grammar` is the result of `read_grammar`."""
     return "\n".join(_page(grammar, version))
 
 
@@ -61,6 +61,6 @@ def _argument(argument: Argument) -> Iterator[str]:
 
 
 def _text(text: str) -> str:
-    """Escape text so that roff finds no command in it."""
+    """Escape `text`, so that roff prints it literally."""
     escaped = text.replace("\\", "\\e").replace("-", "\\-").replace("`", "\\(ga")
     return "\n".join(f"\\&{line}" if line[:1] in (".", "'") else line for line in escaped.splitlines())

@@ -1,4 +1,4 @@
-"""Renders the text of `kubevip plan` and `kubevip check`. It reads nothing of the machine."""
+"""Formats the output of `kubevip plan` and `kubevip check` from a `Survey`, without reading the machine itself."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from kubevip.cli import Answer, Survey
 
 WIDTH = 130
-_LABEL = 12  # columns of "elections", "firewall", "warning"
+_LABEL = 12  # the width of the first column, which has labels such as "elections" and "warning"
 
 
 def render_plan(survey: Survey, commands: Iterable[str] = ()) -> str:
-    """Return the whole text, without a line feed at its end.
+    """Return the output of `kubevip plan`, without a trailing newline.
 
-    :param commands: those that open the closed ports. They are never broken, so that they can be pasted.
+    :param commands: the shell commands that open the blocked ports. They are not wrapped, so that users can paste them.
     """
     lines = [f"{summary(survey)} Nothing was changed."]
     lines += _named("sources", {name: said for name, said in _lines_of(survey.answers, Kind.SOURCE).items() if said})
@@ -42,7 +42,7 @@ def render_plan(survey: Survey, commands: Iterable[str] = ()) -> str:
 
 
 def summary(survey: Survey) -> str:
-    """Sum up file and node: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
+    """Summarize the file and the node: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
     found = survey.resolved
     awaited = sum(map(len, survey.awaited.values()))
     sources = ", ".join(f"{len(vips)} by {source}" for source, vips in survey.awaited.items())
@@ -56,7 +56,7 @@ def summary(survey: Survey) -> str:
 
 
 def _own(survey: Survey) -> str:
-    """Say where this node's own address is: " (ens18 192.168.0.71/24)"."""
+    """Describe the interface that has this node's own address, such as " (ens18 192.168.0.71/24)"."""
     member = next((it for it in survey.resolved.members if it.name == survey.node), None)
     if member is None:
         return ""
@@ -72,12 +72,12 @@ def _count(number: int, noun: str) -> str:
 
 
 def _lines_of(answers: Iterable[Answer], kind: Kind) -> dict[str, Sequence[str]]:
-    """Return the lines of each instance of a kind, by name."""
+    """Return the description of each provider instance of `kind`, by the name of the instance."""
     return {it.instance.name: it.description.lines for it in answers if it.instance.kind is kind}
 
 
 def _joined(answers: Iterable[Answer], kind: Kind) -> list[str]:
-    """Return the lines of all instances of a kind."""
+    """Return the descriptions of all provider instances of `kind` as one list of lines."""
     return [line for lines in _lines_of(answers, kind).values() for line in lines]
 
 
@@ -90,7 +90,7 @@ def _named(label: str, lines_by_name: Mapping[str, Sequence[str]]) -> Iterator[s
 
 
 def _agents(survey: Survey) -> dict[str, Sequence[str]]:
-    """Return each agent's own lines; for an agent without any, where it runs."""
+    """Return the description of each agent. If an agent has no description, say on which nodes the agent runs."""
     own = _lines_of(survey.answers, Kind.AGENT)
     return {
         it.name: own.get(it.name) or ["on every node" if it.group is None else f"on the node that leads {it.group}"]
@@ -134,7 +134,7 @@ def _labelled(label: str, lines: Iterable[str]) -> Iterator[str]:
 
 
 def _packed(parts: Iterable[str], width: int) -> list[str]:
-    """Join parts by "; " into lines; a part is broken only where it alone is longer than a line."""
+    """Join `parts` with "; " into lines of about `width` characters. Split a part only if it is longer than a line."""
     lines: list[str] = []
     for part in parts:
         if lines and len(lines[-1]) + len(part) + 2 <= width:
@@ -147,7 +147,7 @@ def _packed(parts: Iterable[str], width: int) -> list[str]:
 
 
 def render_check(survey: Survey) -> str:
-    """Return the whole text, without a line feed at its end."""
+    """Return the output of `kubevip check`, without a trailing newline."""
     lines = render_problems(survey.problems)
     if survey.errors:
         lines.append(_refused(len(survey.errors)))
@@ -158,13 +158,13 @@ def render_check(survey: Survey) -> str:
 
 
 def render_refusal(problems: Iterable[Problem]) -> str:
-    """Return the text for a configuration that is refused whole."""
+    """Return the output for a configuration that could not be loaded at all."""
     lines = render_problems(problems)
     return "\n".join([*lines, _refused(len(lines))])
 
 
 def render_problems(problems: Iterable[Problem]) -> list[str]:
-    """Return a line per problem; warnings are marked."""
+    """Return one line for each problem. The line of a warning contains "warning:"."""
     return [
         f"{problem.place}: warning: {problem.message}" if problem.severity is Severity.WARNING else str(problem)
         for problem in problems

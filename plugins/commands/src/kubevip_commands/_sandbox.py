@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def add_sandbox_warnings(survey: Survey) -> Survey:
-    """Return `survey` with a warning for each file that the unit keeps from the daemon."""
+    """Return `survey` with an additional warning for each file that the systemd unit prevents the daemon from using."""
     unit = find_unit(survey.options.instance, survey.options.state_dir)
     if unit is None:
         return survey
@@ -28,7 +28,10 @@ def add_sandbox_warnings(survey: Survey) -> Survey:
 
 
 def find_unusable_files(files: Iterable[ConfiguredFile], unit: Unit) -> Iterator[Problem]:
-    """Yield a warning for each path that the daemon cannot use under `unit`, at the first key that names it."""
+    """Yield a warning for each path that the daemon cannot use under `unit`.
+
+    If several configuration keys name the same path, the warning points to the first key.
+    """
     seen = set[tuple[object, bool]]()
     for file in files:
         if (file.path, file.is_output) in seen:

@@ -1,6 +1,6 @@
-"""Offers `check`, `plan`, `doctor`, `history`, `events`, `help` and `completion`, and the observer "history".
+"""Registers the commands of this plugin, and the observer that records the history.
 
-Each imports its modules when it runs.
+Each command imports its modules only when it runs, so that the other commands start quickly.
 """
 
 from __future__ import annotations
@@ -27,13 +27,18 @@ if TYPE_CHECKING:
 def _add_files(parser: argparse.ArgumentParser) -> None:
     from kubevip.cli import add_configuration_arguments
 
-    parser.add_argument("files", nargs="*", metavar="FILE", help="- is standard input; default: as for run")
-    parser.add_argument("--config", metavar="FILE", help="one more file, named as for run")
+    parser.add_argument(
+        "files",
+        nargs="*",
+        metavar="FILE",
+        help="configuration file, or - for standard input; default: KUBEVIP_CONFIG, else /etc/kubevip/config.yaml",
+    )
+    parser.add_argument("--config", metavar="FILE", help="configuration file; the same as passing it as an argument")
     add_configuration_arguments(parser)
 
 
 def _preview(parsed: argparse.Namespace, client: Client) -> int:
-    """Print the problems of each file, or its plan; return the worst exit status."""
+    """Run `check` or `plan` on each file. Return 78 if any file has an error, and 0 otherwise."""
     from kubevip.cli import options_from, survey
     from kubevip_commands._firewall.advice import plan_commands
     from kubevip_commands._preview import render_check, render_plan, render_refusal
@@ -60,7 +65,12 @@ def _preview(parsed: argparse.Namespace, client: Client) -> int:
 def _add_file(parser: argparse.ArgumentParser) -> None:
     from kubevip.cli import add_configuration_arguments
 
-    parser.add_argument("config", nargs="?", metavar="FILE", help="default: as for run")
+    parser.add_argument(
+        "config",
+        nargs="?",
+        metavar="FILE",
+        help="configuration file; default: KUBEVIP_CONFIG, else /etc/kubevip/config.yaml",
+    )
     add_configuration_arguments(parser)
 
 
@@ -76,11 +86,17 @@ def _doctor(parsed: argparse.Namespace, client: Client) -> int:
 
 
 def _add_history_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("group", nargs="?", metavar="GROUP", help="default: all groups")
     parser.add_argument(
-        "--since", type=_parse_since, default=0.0, metavar="WHEN", help="an age (12h, 3d) or a time (2026-11-22 03:00)"
+        "group", nargs="?", metavar="GROUP", help="show only this group of virtual IPs; default: all groups"
     )
-    parser.add_argument("--json", action="store_true", help="as one JSON object on each line")
+    parser.add_argument(
+        "--since",
+        type=_parse_since,
+        default=0.0,
+        metavar="WHEN",
+        help="show only records newer than an age (30m, 12h, 3d) or a local time ('2026-11-22 03:00')",
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON object per record instead of a table")
 
 
 def _parse_since(text: str) -> float:
@@ -97,8 +113,12 @@ def _print_history(parsed: argparse.Namespace, client: Client) -> int:
 
 
 def _add_group(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("group", nargs="?", metavar="GROUP", help="default: all groups")
-    parser.add_argument("--history", action="store_true", help="print each new record of the history instead")
+    parser.add_argument(
+        "group", nargs="?", metavar="GROUP", help="show only this group of virtual IPs; default: all groups"
+    )
+    parser.add_argument(
+        "--history", action="store_true", help="print each new record of the history instead of the changes of holders"
+    )
 
 
 def _print_events(parsed: argparse.Namespace, client: Client) -> int:
@@ -113,8 +133,8 @@ def _print_events(parsed: argparse.Namespace, client: Client) -> int:
 
 
 def _add_topic(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("command_name", nargs="*", metavar="COMMAND")
-    parser.add_argument("--man", action="store_true", help="print the manual page, for `man -l -`")
+    parser.add_argument("command_name", nargs="*", metavar="COMMAND", help="the command to describe, such as: raft add")
+    parser.add_argument("--man", action="store_true", help="print the manual page; to read it, pipe it to `man -l -`")
 
 
 def _print_manual(parsed: argparse.Namespace, client: Client) -> int:
@@ -126,7 +146,11 @@ def _print_manual(parsed: argparse.Namespace, client: Client) -> int:
 
 
 def _add_shell(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="source its output, or save it")
+    parser.add_argument(
+        "shell",
+        choices=("bash", "zsh", "fish"),
+        help="your shell; source the output, or save it in the shell's completion directory",
+    )
 
 
 def _print_completion(parsed: argparse.Namespace, client: Client) -> int:
@@ -139,15 +163,25 @@ def _print_completion(parsed: argparse.Namespace, client: Client) -> int:
 
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
-    """Yield the commands."""
+    """Register the commands of this plugin."""
     for name, summary, configure, run in (
-        ("check", "print every problem of a configuration file", _add_files, _preview),
-        ("plan", "print what this machine would do with a configuration file; changes nothing", _add_files, _preview),
-        ("doctor", "examine this machine: what is wrong, what follows from it, and what to do", _add_file, _doctor),
-        ("history", "print the last failovers, changes and commands", _add_history_options, _print_history),
-        ("events", "print each change of a group's holder, as one line of JSON", _add_group, _print_events),
-        ("help", "show what a command takes", _add_topic, _print_manual),
-        ("completion", "print what lets a shell complete commands and options", _add_shell, _print_completion),
+        ("check", "validate a configuration file, and print its problems", _add_files, _preview),
+        ("plan", "show what this node would do with a configuration (dry run)", _add_files, _preview),
+        ("doctor", "diagnose this node, and suggest a fix for each problem", _add_file, _doctor),
+        (
+            "history",
+            "show recent failovers, their causes, and other events",
+            _add_history_options,
+            _print_history,
+        ),
+        (
+            "events",
+            "print a line of JSON whenever the holder of a group changes",
+            _add_group,
+            _print_events,
+        ),
+        ("help", "show the usage and options of a command", _add_topic, _print_manual),
+        ("completion", "print a completion script for bash, zsh or fish", _add_shell, _print_completion),
     ):
         yield Command(name=name, summary=summary, configure=configure, run=run)
 
@@ -178,5 +212,5 @@ HISTORY = Provider(
 
 @hookimpl
 def kubevip_observers() -> Iterable[ObserverProvider]:
-    """Provide the observer."""
+    """Register the observer that records the history."""
     yield HISTORY

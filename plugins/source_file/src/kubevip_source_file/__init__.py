@@ -1,1 +1,1 @@
-"""Configuration of kubevip from a file: the original kube-vip keys and the native format."""
+"""Reads kubevip's configuration from a file, in the native format or in the original format of kube-vip."""

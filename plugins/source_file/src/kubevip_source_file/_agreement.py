@@ -1,7 +1,8 @@
-"""Names the part of a file that has to be the same on all machines of a cluster, so that they can compare it.
+"""Computes a hash of the settings that must be equal on all nodes, so that the nodes can detect a mismatch.
 
-Files may well differ: in kube-vip's own format each says which machine it is on, and keys, devices and health checks
-may be elsewhere on every one. The order in which things are listed means nothing either.
+A hash of the whole file would not work, because the files may legitimately differ. In kube-vip's original format, each
+file names its own machine. Certificate paths, interfaces and health checks can also vary between nodes. The hash also
+ignores the order of members, groups, virtual IPs, load balancers and backends.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from kubevip import Kind
 if TYPE_CHECKING:
     from kubevip import Desired, Group, LoadBalancer, VirtualIP
 
-#: Hexadecimal digits; the digest is shown in a table and sent to peers every second.
+#: The number of hexadecimal digits. The hash is short, because a table shows it and peers receive it every second.
 LENGTH = 8
 
 
 def digest_of_agreement(desired: Desired) -> str:
-    """Return eight hexadecimal digits that name the members, groups, virtual IPs and load balancers of a file."""
+    """Return a hash of the members, groups, virtual IPs and load balancers, as eight hexadecimal digits."""
     providers = {it.name: it.section.provider for it in desired.instances if it.kind is Kind.ELECTION}
     agreed = {
         "cluster": desired.cluster,

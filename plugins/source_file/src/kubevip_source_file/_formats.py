@@ -1,4 +1,4 @@
-"""Detects a file's format: the native one, kube-vip's own of its first year, or no configuration at all."""
+"""Detects whether a file has the native format, has kube-vip's original format, or is not a kubevip configuration."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _POOLS_ADVICE = (
     "configuration: apply that with kubectl, and `kubevip pools` shows what is wrong with them"
 )
 
-#: Lines by which files of other products are known.
+#: Patterns that recognize the configuration files of other products.
 _FOREIGN = {
     "keepalived": re.compile(rb"^[ \t]*(global_defs|vrrp_instance|vrrp_script|virtual_server)[\s{]", re.MULTILINE),
     "HAProxy": re.compile(rb"^[ \t]*((global|defaults)[ \t\r]*$|(frontend|backend|listen)[ \t]+\w)", re.MULTILINE),
@@ -48,9 +48,9 @@ def refuse_foreign(data: bytes, file: str) -> None:
 def read_format(
     data: Mapping[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return the desired state in a file of either format, and warnings.
+    """Detect the format of a parsed file, and read it. Return the desired state and any warnings.
 
-    :raises ConfigError: with all problems of the file, and its readable part.
+    :raises ConfigError: if the file is invalid. The error has all problems, and the part of the file that is valid.
     """
     version = data.get("apiVersion")
     if version == API_VERSION:
@@ -89,13 +89,13 @@ def read_format(
 
 
 def _has_pools(data: Mapping[str, object]) -> bool:
-    """Return whether this is the ConfigMap of address pools, or a part of it."""
+    """Return whether `data` is the ConfigMap that defines address pools, or is the `data` section of that ConfigMap."""
     tables = (data, *_mappings(data.get("data")))
     return any(str(key).startswith(("cidr-", "range-")) for table in tables for key in table)
 
 
 def _of_kubernetes(data: Mapping[str, object]) -> str:
-    """Return the advice for a file that is an object of Kubernetes."""
+    """Return the error message for a file that contains a Kubernetes object instead of a configuration."""
     kind = str(data["kind"])[:60]
     if kind == "ConfigMap" and _has_pools(data):
         return _POOLS_ADVICE
@@ -111,7 +111,7 @@ def _of_kubernetes(data: Mapping[str, object]) -> str:
 
 
 def _mappings(value: object) -> Iterator[Mapping[str, object]]:
-    """Yield every mapping within a value; it nests as deep as the reader of YAML allows."""
+    """Yield every mapping in `value`, recursively. The YAML reader has already limited the depth of nesting."""
     if isinstance(value, Mapping):
         mapping = cast("Mapping[str, object]", value)
         yield mapping

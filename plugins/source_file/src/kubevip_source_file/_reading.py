@@ -1,4 +1,4 @@
-"""From a file to its desired state: reads the file whole, and names text and content by digests."""
+"""Reads a configuration file, converts it into the desired state, and computes the digests of its text and content."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip import Places
 
 
-#: Distinguishes the states of a file: device, inode, time of the last change, and size. Symbolic links are followed.
+#: The values of stat that reveal a change of a file: device, inode, modification time and size. stat follows links.
 Identity = tuple[int, int, int, int]
 
 
@@ -33,7 +33,7 @@ def _identity(status: os.stat_result) -> Identity:
 
 
 def look_at(path: Path) -> Identity | None:
-    """Return the identity of the file now; None when it is missing or inaccessible."""
+    """Return the current `Identity` of the file, or None if the file is missing or inaccessible."""
     try:
         return _identity(os.stat(path))
     except OSError:
@@ -41,12 +41,12 @@ def look_at(path: Path) -> Identity | None:
 
 
 def read_file(path: Path) -> tuple[bytes, Identity]:
-    """Return the content of a file and the identity that it had before it was read.
+    """Return the content of a file and the identity that the file had just before the read.
 
-    :raises ConfigError: when it is missing, unreadable, too large, or no regular file.
+    :raises ConfigError: when the file is missing, unreadable, or not a regular file.
     """
     try:
-        # A FIFO without a writer would block the open for ever.
+        # Use O_NONBLOCK, because opening a FIFO without a writer would block forever.
         with open(path, "rb", buffering=0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode):
@@ -60,15 +60,15 @@ def read_file(path: Path) -> tuple[bytes, Identity]:
 
 
 def digest_of_text(data: bytes) -> str:
-    """Return the name of the text of a file: eight hexadecimal digits."""
+    """Return a hash of the file's exact bytes, as eight hexadecimal digits."""
     return hashlib.sha256(data).hexdigest()[:8]
 
 
 def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return the desired state in the text of a file, and warnings.
+    """Parse the content of a configuration file. Return the desired state and any warnings.
 
-    :param file: the file's name in messages.
-    :raises ConfigError: with all problems of the file, and its readable part.
+    :param file: the file name to use in messages.
+    :raises ConfigError: if the file is invalid. The error has all problems, and the part of the file that is valid.
     """
     refuse_foreign(data, file)
     document = read_yaml(data, file)
@@ -93,7 +93,10 @@ def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -
 
 
 def _hints(value: object, places: Places, path: tuple[str | int, ...]) -> Iterator[Problem]:
-    """Yield a warning for each text that is hardly meant as it stands: if it is refused, that is the reason."""
+    """Yield a warning for each string with an unfilled template placeholder or a look-alike character.
+
+    If such a string also causes an error, the warning explains the error better than the error's own message.
+    """
     if isinstance(value, Mapping):
         for key, inner in cast("Mapping[str, object]", value).items():
             yield from _hints(inner, places, (*path, key))

@@ -1,4 +1,4 @@
-"""The texts of `kubevip sample`: a configuration file in either format, its schema, and a unit."""
+"""Generates the output of `kubevip sample`: an example configuration in either format, the schema, or a unit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import re
 import sys
 from pathlib import Path
 
-#: The unit of the documentation, with the place that it advises.
+#: The template of the systemd unit. It runs kubevip from the path that the manual recommends.
 UNIT = Path(__file__).with_name("kubevip.service")
 
 #: The directories that `ProtectHome` hides (systemd.exec(5)).
@@ -20,7 +20,7 @@ _BELOW_HOME = """\
 
 
 def schema() -> str:
-    """Return the JSON Schema of a file for this installation."""
+    """Return the JSON Schema of the configuration file, including the keys of the installed plugins."""
     from kubevip.cli import installed_providers
     from kubevip_source_file._schema.file import describe_file
 
@@ -28,13 +28,13 @@ def schema() -> str:
 
 
 def unit() -> str:
-    """Return a unit for systemd that starts the program that runs now."""
+    """Return a systemd unit that runs the same kubevip installation as this process."""
     program = Path(sys.executable).with_name("kubevip")
     text = UNIT.read_text()
     advised = re.search(r"^ExecStart=(\S+)", text, re.MULTILINE)
     assert advised is not None  # every unit has that line
     if not program.exists() or (Path(advised[1]).exists() and program.samefile(advised[1])):
-        return text  # the link to the version in use outlives an upgrade
+        return text  # keep the recommended path, which is a link that stays valid after an upgrade
     installation = program.parent.parent
     linked = installation.parent / "current/bin/kubevip"
     if linked.exists() and program.samefile(linked):
@@ -61,7 +61,7 @@ def _find_directories_in_homes(installation: Path) -> list[Path]:
 
 
 def _quote(path: Path) -> str:
-    """Return a path as one word of a unit file (systemd.syntax(7))."""
+    """Quote a path for use as one word in a unit file (systemd.syntax(7))."""
     text = str(path).replace("%", "%%")
     return json.dumps(text, ensure_ascii=False) if re.search(r"""[\s"'\\]""", text) else text
 

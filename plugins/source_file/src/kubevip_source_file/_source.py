@@ -1,9 +1,11 @@
-"""Watches a file and publishes its desired state.
+"""Watches the configuration file, and publishes the desired state whenever the file changes.
 
-The source calls stat on the path once a second, which notices a file that is replaced by renaming, written in place, or
-reached through symbolic links that are swapped (as the kubelet does with ConfigMaps), on every file system. A change
-is read when it was seen twice the same, so that a file is not read while it is being written; a file that never rests
-is read all the same.
+The source polls the path with stat once a second. Polling works on every file system. It detects a file that is
+replaced by a rename, a file that is overwritten, and a swapped symbolic link, which the kubelet uses to update a
+ConfigMap.
+
+To avoid reading a half-written file, the source waits until two polls in a row give the same result. If the file never
+stops changing, the source eventually reads it anyway.
 """
 
 from __future__ import annotations
@@ -34,18 +36,18 @@ log = logging.getLogger("kubevip.file")
 
 POLL_SECONDS = 1.0
 
-#: A file that has changed at so many looks in a row changes all the time: then a quick second look has to do, and
-#: after so many more it is read as it is.
+#: After SLOW_LOOKS polls in a row have found a change, the source polls every QUICK_POLL_SECONDS. After MOST_LOOKS such
+#: polls, the source stops waiting for the file to settle, and reads it.
 SLOW_LOOKS = 3
 MOST_LOOKS = 30
 QUICK_POLL_SECONDS = 0.1
 
-#: The path that stands for the standard input of `kubevip check` and `plan`; a daemon cannot follow it.
+#: The path that means standard input. Only `kubevip check` and `plan` accept it, because a daemon cannot watch it.
 STANDARD_INPUT = "-"
 
 
 class FileSource:
-    """Publishes the desired state of one file, and again whenever that changes."""
+    """Publishes the desired state that one file describes, at the start and after each change of the file."""
 
     def __init__(self, path: Path, environment: Mapping[str, str] | None = None) -> None:
         self._path = path
@@ -74,10 +76,10 @@ class FileSource:
         return read_configuration(data, str(self._path), self._environment)
 
     async def run(self, feed: Feed) -> None:
-        """Publish the desired state now, after each change of the file, and when `feed.reload` grows; until cancelled.
+        """Publish the desired state now, after each change of the file, and on each reload request, until cancelled.
 
-        A file that is refused or gone changes nothing: its problems go to `feed.reject`. A file whose digest is still
-        `feed.known` is not parsed again.
+        If the file is invalid or missing, its problems go to `feed.reject`, and the previous state stays in effect. The
+        first read skips parsing if the file still has the digest `feed.known`.
         """
         asked = feed.reload.value
         known = await self._read(feed, feed.known)
@@ -100,7 +102,7 @@ class FileSource:
             seen = now
 
     async def _read(self, feed: Feed, known_digest: str = "") -> Identity | None:
-        """Read and publish, or reject; return the file's identity, None if there was no file to read."""
+        """Read the file, and publish or reject its content. Return its `Identity`, or None if it is unreadable."""
         identity: Identity | None = None
 
         def read() -> tuple[Desired, tuple[Problem, ...]] | None:

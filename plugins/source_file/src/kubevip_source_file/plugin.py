@@ -1,4 +1,4 @@
-"""The configuration source "file", and the command `sample` that prints files to begin with."""
+"""Registers the configuration source "file", and the command `kubevip sample`, which prints example files."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class FileConfig:
-    """`--config PATH` stands for this section."""
+    """The settings of the source "file". The option `--config PATH` creates this section."""
 
     path: Path
-    """The file, of the native or of kube-vip's own format. It is looked at once a second and read when it changed."""
+    """The configuration file, in the native or the original format. kubevip checks it for changes once a second."""
 
 
 @asynccontextmanager
 async def open_file(config: FileConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Open the file's source; the file is not read yet."""
+    """Create the source for the configured file, without reading the file yet."""
     from kubevip_source_file._source import FileSource
 
     yield FileSource(config.path)
@@ -40,14 +40,21 @@ def configure_sample(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "what",
         choices=("config", "unit", "schema"),
-        help="config: a configuration file to begin with; unit: a unit for systemd that runs this installation; "
-        "schema: a JSON Schema of the file with the installed plugins, for editors",
+        help="config: an example configuration (add --native for the recommended format); "
+        "unit: a systemd unit that runs this installation; "
+        "schema: a JSON Schema of the configuration and the installed plugins, for editors",
     )
-    parser.add_argument("--native", action="store_true", help="in the native format instead of kube-vip's own")
+    parser.add_argument(
+        "--native",
+        action="store_true",
+        help="with config: use kubevip's native format, which supports all features (recommended); "
+        "default: the original format of kube-vip 0.1",
+    )
+    parser.epilog = "To start a new configuration, run: kubevip sample config --native"
 
 
 def print_sample(parsed: argparse.Namespace, client: Client) -> int:
-    """Print a file to begin with; return the exit status."""
+    """Print the requested example file, and return the exit status."""
     from kubevip_source_file._sample import NATIVE, ORIGINAL, schema, unit
 
     if parsed.what == "config":
@@ -59,7 +66,7 @@ def print_sample(parsed: argparse.Namespace, client: Client) -> int:
 
 SAMPLE = Command(
     name="sample",
-    summary="print a configuration file to begin with, its schema, or a unit for systemd",
+    summary="print an example configuration (sample config --native), its JSON Schema, or a systemd unit",
     configure=configure_sample,
     run=print_sample,
 )
@@ -69,11 +76,11 @@ FILE = Provider(name="file", summary="Read the configuration from a file", confi
 
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
-    """Yield the file source."""
+    """Register the configuration source "file"."""
     yield FILE
 
 
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
-    """Provide `kubevip sample`."""
+    """Register the command `kubevip sample`."""
     yield SAMPLE

@@ -1,5 +1,5 @@
-"""Finds the ports that this machine's firewall closes, for `doctor`, and the commands that open them, for `plan`.
+"""Finds the ports that the local firewall blocks. `doctor` reports them, and `plan` prints commands that open them.
 
-A machine cannot send a packet to itself from outside. So these modules read the rules from nf_tables, and follow a
-made-up packet through them. They change nothing.
+A machine cannot test its firewall with a real packet, because the packet would have to come from outside. These modules
+therefore read the rules from nf_tables, and simulate a packet's path through the rules. They never change the firewall.
 """

@@ -1,4 +1,4 @@
-"""Says what the firewall closes, and writes the commands that open it, in the language of the program that runs it."""
+"""Reports blocked ports, and generates the firewalld, ufw, iptables or nft commands that open them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MOST_FINDINGS = 10
 
 
 def examine(survey: Survey) -> Iterator[Finding]:
-    """Yield a finding for each closed port, or one that says what was examined. Blocks."""
+    """Yield a finding for each blocked port, or a finding that lists the open ports. This function blocks."""
     if not (openings := openings_of(survey)):
         return
     try:
@@ -63,7 +63,7 @@ def _show_ends(closed: Sequence[Closed]) -> str:
 
 
 def plan_commands(survey: Survey) -> list[str]:
-    """Return the commands that open what is closed; none where the firewall cannot be read. Blocks."""
+    """Return the commands that open the blocked ports, or none if the firewall is unreadable. This function blocks."""
     try:
         closed = try_openings(survey).closed if openings_of(survey) else ()
     except OSError:
@@ -72,7 +72,7 @@ def plan_commands(survey: Survey) -> list[str]:
 
 
 def write_commands(closed: Iterable[Closed]) -> list[str]:
-    """Return a command for each closed part, and then those that make the changes count or last."""
+    """Return a command for each item of `closed`, followed by the lines that activate or persist the new rules."""
     commands: dict[str, None] = {}
     afterwards: dict[str, None] = {}
     for it in closed:
@@ -93,7 +93,7 @@ def _for_firewalld(it: Closed) -> list[str]:
 
 
 def _for_ufw(it: Closed) -> list[str]:
-    """`prepend` puts the rule before the user's own, one of which may deny the port."""
+    """Return a ufw command. It uses `prepend`, because one of the user's existing rules may deny the port."""
     port = ["port", str(it.opening.port)] if it.opening.port else []
     ends = ["from", str(it.source or "any"), "to", str(it.destination or "any")]
     return ["ufw", "prepend", "allow", "proto", it.opening.protocol, *ends, *port]
@@ -122,7 +122,7 @@ def _ends(it: Closed, of_source: str, of_destination: str) -> list[str]:
 
 
 _SAVE = "# add the same rules to the file that loads the firewall at boot"
-#: For each manager: the function that writes a command, and the line that follows all its commands.
+#: For each firewall program: the function that generates a command, and the line to print after all of its commands.
 _LANGUAGES = {
     "firewalld": (_for_firewalld, "firewall-cmd --reload"),
     "ufw": (_for_ufw, ""),

@@ -1,4 +1,4 @@
-"""Tries each opening that the providers ask for against the firewall, and returns those that it closes."""
+"""Tests whether the firewall blocks any `Opening`, which is a port or protocol that a provider needs."""
 
 from __future__ import annotations
 
@@ -22,15 +22,18 @@ if TYPE_CHECKING:
 PROTOCOLS = {"tcp": TCP, "udp": UDP, "vrrp": 112}
 LONGEST_SECONDS = 10.0
 
-_NO_PROTOCOL = 253  # for experiments (RFC 3692), so no rule names it
-_STRANGERS = {4: ip_address("203.0.113.113"), 6: ip_address("2001:db8::113")}  # for examples (RFC 5737, 3849)
-_ZONE = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)")  # the first such chain is that of the zone
+_NO_PROTOCOL = 253  # reserved for experiments (RFC 3692), so no rule should match this protocol
+#: By IP version, an address that represents a client in a remote network. Both are reserved (RFC 5737, RFC 3849).
+_STRANGERS = {4: ip_address("203.0.113.113"), 6: ip_address("2001:db8::113")}
+#: Matches firewalld's chains. The first matching chain on a packet's path has the name of the packet's zone.
+_ZONE = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)")
 
 
 class Closed(NamedTuple):
-    """A part of an opening that a chain drops: from one source, to one destination; None stands for any.
+    """Traffic that a provider needs, but that `chain` drops. A `source` or `destination` of None means any address.
 
-    `manager` is the program that wrote the chain: "firewalld", "ufw", "iptables" or "nftables". `zone` is firewalld's.
+    `manager` is the program that created the chain: "firewalld", "ufw", "iptables" or "nftables". `zone` is the
+    firewalld zone of the traffic, or "" for the other programs.
     """
 
     opening: Opening
@@ -43,7 +46,7 @@ class Closed(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """The result for all openings: `untried` counts those for which the time ran out."""
+    """The result of testing all openings. `untried` counts the tests that were skipped because the time ran out."""
 
     closed: Sequence[Closed]
     has_rules: bool
@@ -51,14 +54,14 @@ class Trial(NamedTuple):
 
 
 def openings_of(survey: Survey) -> list[Opening]:
-    """Return what the providers ask the firewall to let in, each once."""
+    """Return the ports and protocols that the providers need the firewall to allow, without duplicates."""
     return list(dict.fromkeys(it for answer in survey.answers for it in answer.description.openings))
 
 
 def try_openings(survey: Survey) -> Trial:
-    """Return what the firewall closes. Blocks, for LONGEST_SECONDS at most.
+    """Test all openings against the firewall. This function blocks, and gives up after LONGEST_SECONDS.
 
-    :raises OSError: without nf_tables, or without CAP_NET_ADMIN.
+    :raises OSError: if the kernel lacks nf_tables, or the process lacks CAP_NET_ADMIN.
     """
     give_up_at = time.monotonic() + LONGEST_SECONDS
     wanted = [
@@ -86,7 +89,7 @@ class _Trier:
         self.has_rules = False
 
     def find_closed(self, opening: Opening, source: IPAddress | None, destination: IPAddress | None) -> list[Closed]:
-        """Return the chains that drop such packets; none if one of the machine's ways in lets them pass."""
+        """Return the chains that drop this traffic. The list is empty if any simulated packet is accepted."""
         closed: list[Closed] = []
         for packet in self._make_packets(opening, source, destination):
             entries = self._ruleset.entries_for(packet)
@@ -98,7 +101,11 @@ class _Trier:
         return list(dict.fromkeys(closed))
 
     def _make_packets(self, opening: Opening, source: IPAddress | None, to: IPAddress | None) -> Iterator[Packet]:
-        """Yield a packet. If no address is named, it comes by the first virtual IP's device, or the default route."""
+        """Yield the packets that simulate this traffic.
+
+        If neither `source` nor `to` is given, the packet arrives on the interface of the first virtual IP. Without
+        virtual IPs, one packet for each IP version arrives on the interface of the default route.
+        """
         if source is not None and to is not None and source.version != to.version:
             return
         known = source or to
@@ -113,16 +120,20 @@ class _Trier:
                 yield Packet(protocol, opening.port, source, destination, device, index, opening.is_translated)
 
     def _find_device(self, address: IPAddress, interface: str) -> str:
-        """Return the device by which packets for an address, or from it, come in. A routed address may be on `lo`."""
+        """Return the interface on which packets to or from `address` arrive.
+
+        The result is never `lo`, although a routed virtual IP may be assigned to `lo`.
+        """
         wired = (it.name for it in self._machine.interfaces if it.is_up and _has_subnet(self._machine, it.name))
         devices = (self._machine.device_for(address, interface), self._machine.device_for(address), *wired)
         return next((it for it in devices if it and _has_subnet(self._machine, it)), "")
 
     def _drops(self, entry: Chain, packet: Packet) -> bool:
-        """Return whether a chain drops a packet for certain. For any sender: whether no client can pass.
+        """Return whether the chain `entry` certainly drops `packet`.
 
-        A rule that opens the port for some senders is the user's choice, and counts as open. A rule that lets some
-        machine reach *every* port is usually meant for the other members, so it does not count.
+        For a packet without a source address, the question is whether the chain blocks all clients. A rule that opens
+        the port for only some senders is the user's choice, so the port is considered open. A rule that lets some
+        machine reach *every* port is ignored, because such a rule is usually meant for the other cluster members.
         """
 
         def accepting(packet: Packet) -> frozenset[tuple[str, int]]:
@@ -135,7 +146,7 @@ class _Trier:
         return accepting(packet) <= accepting(packet._replace(protocol=_NO_PROTOCOL))
 
     def _find_clients(self, packet: Packet) -> Iterator[IPAddress]:
-        """Yield a neighbour in each subnet of the device, and a client from far away."""
+        """Yield example client addresses: one in each subnet of the packet's interface, and one in a remote network."""
         interface = self._machine.interface(packet.device)
         for own in interface.addresses if interface else ():
             if own.version == packet.destination.version and own.network.num_addresses >= 8:
@@ -144,7 +155,7 @@ class _Trier:
         yield _STRANGERS[packet.destination.version]
 
     def _name(self, entry: Chain, packet: Packet) -> tuple[str, str]:
-        """Return the program that wrote a chain, and firewalld's zone for the packet."""
+        """Return the firewall program that created the chain `entry`, and the packet's firewalld zone ("" if none)."""
         is_of_iptables = entry.name.isupper() and entry.family != 1
 
         def has(name: str) -> bool:
@@ -160,6 +171,6 @@ class _Trier:
 
 
 def _has_subnet(machine: Machine, device: str) -> bool:
-    """Return whether a device has an address by which other machines reach it."""
+    """Return whether the interface `device` has an address at which other machines can reach it."""
     interface = machine.interface(device)
     return interface is not None and device != "lo" and any(not it.is_loopback for it in interface.addresses)

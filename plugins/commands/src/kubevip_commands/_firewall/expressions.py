@@ -1,9 +1,11 @@
-"""Runs the expressions of one nf_tables rule on a made-up packet, as the kernel would. Pure.
+"""Evaluates one nf_tables rule for a simulated packet, as the kernel would. This module does no I/O.
 
-Some facts are unknown: the packet's mark, a rate limit's state, and the result of every expression that this module
-lacks. A test of such a fact has a third result, "perhaps". So no gap in this module can make an open port look closed.
+The simulation cannot know some values: the packet's mark, the state of a rate limit, and the result of any expression
+that this module does not implement. A test of such a value has the result "unknown" (None) instead of true or false. A
+missing feature of this module therefore never makes an open port look blocked.
 
-Numbers and layouts are those of include/uapi/linux/netfilter/nf_tables.h, and of xt_*.h for rules that iptables wrote.
+The constants and struct layouts come from include/uapi/linux/netfilter/nf_tables.h, and from xt_*.h for rules that
+iptables created.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ GOTO = -4
 RETURN = -5
 
 _CLIENT_PORT = 49152
-# bases of a payload
+# The headers that a `payload` expression can read (enum nft_payload_bases).
 _NETWORK = 1
 _TRANSPORT = 2
 _CT_STATE = 0
@@ -44,17 +46,17 @@ _COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt,
 _AT_MOST = 3
 _AT_LEAST = 5
 _WITHOUT_EFFECT = ("counter", "log")
-#: The targets of iptables that end a packet's way. A program behind a queue, or a proxy, may accept it.
+#: The iptables targets that end the evaluation. Queues and proxies are treated as ACCEPT, because they may accept.
 _TARGETS = {"REJECT": DROP, "NFQUEUE": ACCEPT, "SYNPROXY": ACCEPT, "TPROXY": ACCEPT}
 
-#: Bytes, each of which is None where it is unknown.
+#: A sequence of bytes in which None represents an unknown byte.
 Bytes = list[int | None]
-#: True, False, or None for "perhaps".
+#: The result of a test: True, False, or None if the result is unknown.
 Match = bool | None
 
 
 class Packet(NamedTuple):
-    """The first packet of a connection. `source` None stands for any sender."""
+    """The simulated first packet of a connection. A `source` of None means that the sender is unknown."""
 
     protocol: int
     port: int
@@ -66,14 +68,14 @@ class Packet(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """One of DROP to RETURN, and the chain of a JUMP or GOTO."""
+    """The result of a rule. `code` is a constant such as ACCEPT, and `chain` is the target of a JUMP or GOTO."""
 
     code: int
     chain: str = ""
 
 
 class Expression(NamedTuple):
-    """The name of an expression, and its attributes by their numbers."""
+    """One expression of a rule, such as "cmp". `fields` has its netlink attributes, by attribute number."""
 
     name: str
     fields: Mapping[int, bytes]
@@ -87,12 +89,12 @@ class Expression(NamedTuple):
         return attributes_of(self.fields.get(field, b""), 0).get(1, b"")
 
     def text(self, field: int) -> str:
-        """Return a field as a name."""
+        """Return a field as a string."""
         return read_name(self.fields.get(field, b""))
 
 
 def read_name(data: bytes) -> str:
-    """Decode a name, which ends in a zero byte."""
+    """Decode a null-terminated string."""
     return data.partition(b"\0")[0].decode(errors="surrogateescape")
 
 
@@ -103,10 +105,11 @@ def read_verdict(data: bytes) -> Verdict:
 
 
 class Rule:
-    """Runs one rule on one packet.
+    """Evaluates one rule for one packet.
 
-    :param look_up: gets the name of a set, and the registers from the key on. It returns whether the set has the key,
-        and for a map the element's data.
+    :param look_up: looks a key up in an nf_tables set. Its arguments are the name of the set, and the register bytes
+        that start with the key. It returns whether the set contains the key, and the element's data if the set is a
+        map.
     """
 
     def __init__(self, packet: Packet, look_up: Callable[[str, Bytes], tuple[Match, bytes]]) -> None:
@@ -116,7 +119,10 @@ class Rule:
         self._verdict = Verdict(CONTINUE)
 
     def run(self, expressions: Iterable[Expression]) -> tuple[Verdict, bool]:
-        """Return the rule's verdict, and whether that is certain. If it is not, the packet may also go on."""
+        """Return the rule's verdict, and whether the rule certainly matches.
+
+        If the match is uncertain, the packet may instead continue with the next rule.
+        """
         is_certain = True
         for expression in expressions:
             match = self._run_one(expression)
@@ -129,7 +135,7 @@ class Rule:
 
     def _run_one(self, it: Expression) -> Match:
         match it.name:
-            case "payload" | "meta" | "ct" if 1 in it.fields:  # without a register to fill, they change the packet
+            case "payload" | "meta" | "ct" if 1 in it.fields:  # without a register in field 1, they write the packet
                 self._store(it.number(1), _load(it, self._packet))
             case "immediate" if it.number(1):
                 self._store(it.number(1), [*it.value(2)])
@@ -154,7 +160,7 @@ class Rule:
             case "queue" | "synproxy":
                 self._verdict = Verdict(ACCEPT)
             case name if name not in _WITHOUT_EFFECT:
-                self._registers = [None] * _REGISTER_BYTES  # it may have filled any of them
+                self._registers = [None] * _REGISTER_BYTES  # an unknown expression may have written any register
                 return None
             case _:
                 pass
@@ -164,7 +170,7 @@ class Rule:
         match, data = self._look_up(it.text(1), self._read(it.number(2)))
         if 3 in it.fields and it.number(3):
             self._store(it.number(3), [*attributes_of(data, 0).get(1, b"")] if match else None)
-        elif 3 in it.fields and match is not False:  # a map of verdicts; an unknown key may lead to any
+        elif 3 in it.fields and match is not False:  # a verdict map; assume ACCEPT if the key is unknown
             self._verdict = read_verdict(data) if match else Verdict(ACCEPT)
         return _negate(match, it.number(5) & 1)
 
@@ -172,19 +178,25 @@ class Rule:
         return self._registers[_offset(register) :]
 
     def _store(self, register: int, value: Bytes | None) -> None:
-        """Fill registers, up to a whole word. A value that is unknown has an unknown length, too."""
+        """Store `value` in the registers, padded to a multiple of four bytes.
+
+        If `value` is unknown (None), its length is unknown too, so all following registers become unknown.
+        """
         start = _offset(register)
         filled: Bytes = [None] * (_REGISTER_BYTES - start) if value is None else value + [0] * (-len(value) % 4)
         self._registers[start : start + len(filled)] = filled
 
 
 def _offset(register: int) -> int:
-    """Registers 1 to 4 have sixteen bytes each; registers 8 to 23 are the same bytes, four at a time."""
+    """Return the byte offset of a register.
+
+    Registers 1 to 4 have 16 bytes each. Registers 8 to 23 address the same bytes in units of four.
+    """
     return 16 * register if register <= 4 else 4 * (register - 4)
 
 
 def _load(it: Expression, packet: Packet) -> Bytes | None:
-    """Return what an expression `payload`, `meta` or `ct` reads; None if that is unknown."""
+    """Return the bytes that a `payload`, `meta` or `ct` expression loads, or None if they are unknown."""
     key = it.number(2)
     if it.name == "payload":
         header = _network_header(packet) if key == _NETWORK else _transport_header(packet) if key == _TRANSPORT else []
@@ -218,7 +230,7 @@ def _network_header(packet: Packet) -> Bytes:
 def _transport_header(packet: Packet) -> Bytes:
     ports: Bytes = [*struct.pack("!HH", _CLIENT_PORT, packet.port)]
     if packet.protocol == TCP:
-        return [*ports, *[None] * 9, 0x02]  # of all flags only SYN
+        return [*ports, *[None] * 9, 0x02]  # only the SYN flag is set
     return ports if packet.protocol == UDP else []
 
 
@@ -241,7 +253,7 @@ def _is_between(found: Bytes, least: bytes, most: bytes) -> Match:
 
 
 def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) -> Match:
-    """Run a match that nf_tables has no expression of its own for; `info` is its struct, in the machine's order."""
+    """Evaluate an iptables match extension. `info` is the extension's C struct, in the machine's byte order."""
     match name:
         case "comment":
             return True

@@ -1,7 +1,7 @@
-"""Reads the firewall from nf_tables, and follows a made-up packet through its chains.
+"""Reads the firewall rules from nf_tables, and traces a simulated packet through the chains.
 
-It reads only the chains that the packet reaches, and asks the kernel for single elements of sets. So the tens of
-thousands of rules of kube-proxy, or a list of blocked senders, cost nothing.
+This module reads only the rules of chains that the packet reaches, and looks up single set elements instead of listing
+a set. Tens of thousands of kube-proxy rules, or a long blocklist, therefore do not slow it down.
 """
 
 from __future__ import annotations
@@ -35,26 +35,27 @@ _GETRULE = 7
 _GETSET = 10
 _PREROUTING = 0
 _INPUT = 1
-_DORMANT = 1  # a flag of tables
+_DORMANT = 1  # NFT_TABLE_F_DORMANT: the table is disabled
 
 
 class Chain(NamedTuple):
-    """A chain; `family` is a key of FAMILIES."""
+    """Identifies an nf_tables chain. `family` is a key of FAMILIES."""
 
     family: int
     table: str
     name: str
 
     def __str__(self) -> str:
-        """Show it as nft does: "inet filter input"."""
+        """Format the chain as nft does, such as "inet filter input"."""
         return f"{FAMILIES[self.family]} {self.table} {self.name}"
 
 
 class Way(NamedTuple):
     """The possible outcomes for a packet in a chain.
 
-    `accepted_by` names each rule that may accept it, by chain and position. `passed` has the names of the chains that
-    it may pass, in order.
+    `accepted_by` has the chain name and position of each rule that may accept the packet. `may_return` says whether the
+    packet may leave the chain without a verdict. `passed` has the names of the chains that the packet may visit, in
+    order.
     """
 
     accepted_by: frozenset[tuple[str, int]]
@@ -63,7 +64,9 @@ class Way(NamedTuple):
 
 
 class Ruleset:
-    """The rules of all programs but kubevip. Its methods block, and raise OSError when the kernel refuses.
+    """The machine's firewall rules, without kubevip's own tables.
+
+    The methods block, and raise OSError if the kernel rejects a request.
 
     :param netlink: a socket of the protocol NETLINK_NETFILTER.
     """
@@ -73,25 +76,29 @@ class Ruleset:
         self._rules = cache(self._read_rules)
         self._key_length = cache(self._read_key_length)
         self.chains: set[Chain] = set()
-        self._entries: dict[Chain, tuple[int, int]] = {}  # the chains at which packets begin, each with hook and policy
+        self._entries: dict[Chain, tuple[int, int]] = {}  # the base chains, each with its hook and policy
         for family in FAMILIES:
             self._read_chains(family)
 
     def entries_for(self, packet: Packet) -> list[Chain]:
-        """Return the chains that an incoming packet has to pass. An accept in one does not overrule another's drop."""
+        """Return the base chains that an incoming packet traverses. The packet is dropped if any of them drops it."""
         other = "ip6" if packet.destination.version == 4 else "ip"
-        hooks = (_INPUT,) if packet.is_translated else (_PREROUTING, _INPUT)  # before that, it had another destination
+        # Skip prerouting for a packet after DNAT, because the packet had another destination there.
+        hooks = (_INPUT,) if packet.is_translated else (_PREROUTING, _INPUT)
         return [it for it, (hook, _) in self._entries.items() if FAMILIES[it.family] != other and hook in hooks]
 
     def follow(self, packet: Packet, entry: Chain) -> Way:
-        """Follow a packet through one of `entries_for` it; the policy counts as a rule at position -1."""
+        """Trace `packet` through the base chain `entry`. The chain's policy is reported as a rule at position -1."""
         way = self._follow(packet, entry, {})
         if way.may_return and self._entries[entry][1] == ACCEPT:
             return way._replace(accepted_by=way.accepted_by | {(entry.name, -1)})
         return way
 
     def _follow(self, packet: Packet, chain: Chain, known: dict[str, Way]) -> Way:
-        """Go both ways at each rule that matches only perhaps. The kernel has refused all loops of chains."""
+        """Trace `packet` through `chain`, and follow both branches of each rule whose match is uncertain.
+
+        The recursion ends, because the kernel does not allow loops between chains. `known` caches the results by chain.
+        """
         accepted_by = set[tuple[str, int]]()
         passed = {chain.name: None}
         may_return = False

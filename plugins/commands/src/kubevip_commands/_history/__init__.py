@@ -1,1 +1,1 @@
-"""The history of a node: the observer that writes it, its file, and the command that prints it."""
+"""A node's history of events: the observer that records it, the file that stores it, and the command that prints it."""

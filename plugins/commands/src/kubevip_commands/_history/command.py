@@ -31,7 +31,7 @@ class _Age:
 
 
 def parse_since(text: str) -> float:
-    """Return the wall-clock time that `--since` names: an age such as "12h" or "3d", or a time in ISO 8601.
+    """Parse the value of `--since` into a Unix time. The value is an age such as "12h" or "3d", or an ISO 8601 time.
 
     :raises argparse.ArgumentTypeError: for any other text.
     """
@@ -49,7 +49,7 @@ def parse_since(text: str) -> float:
 
 
 def select(records: Iterable[HistoryRow], group: str | None, since: float) -> list[HistoryRow]:
-    """Return the matching records by time. A record without groups concerns every group."""
+    """Return the records that match `group` and `since`, oldest first. A record without groups matches every group."""
     found = (it for it in records if it.time >= since and (group is None or group in it.groups or not it.groups))
     return sorted(found, key=lambda it: it.time)
 
@@ -72,7 +72,7 @@ def print_history(state_dir: Path, group: str | None, since: float, *, as_json: 
 
 
 def follow_history(state_dir: Path, group: str | None) -> None:
-    """Print each new record as JSON, until interrupted or until nobody reads them."""
+    """Print each new record as JSON, until interrupted or until the output is closed."""
     path = state_dir / FILE_NAME
     known = set(_read(state_dir))
     modified_at = 0
@@ -88,7 +88,7 @@ def follow_history(state_dir: Path, group: str | None) -> None:
 
 
 def render(records: Sequence[HistoryRow]) -> list[str]:
-    """Return the table, with times in this machine's time zone."""
+    """Format `records` as the lines of a table, with times in this machine's time zone."""
     rows = [(_write_time(it.time), printable(it.kind), printable(it.message)) for it in records]
     return aligned([(f"TIME ({time.strftime('%Z')})", "KIND", "WHAT"), *rows])
 
@@ -96,7 +96,7 @@ def render(records: Sequence[HistoryRow]) -> list[str]:
 def _write_time(seconds: float) -> str:
     try:
         return datetime.fromtimestamp(seconds).isoformat(" ", "milliseconds")
-    except (OverflowError, ValueError, OSError):  # a year that the calendar does not have
+    except (OverflowError, ValueError, OSError):  # the year is out of range
         return "?"
 
 

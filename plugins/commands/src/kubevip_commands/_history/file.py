@@ -1,4 +1,4 @@
-"""The history file: one JSON object on each line, the newest last. A line that cannot be read is skipped."""
+"""Reads and writes the history file, which has one JSON object per line, oldest first. Invalid lines are skipped."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 
 FILE_NAME = "history.jsonl"
 
-#: The history has the newest records within both limits. Only records with thousands of groups reach the second one.
+#: The history keeps the newest records that fit both limits. Only records of thousands of groups reach MAX_BYTES.
 MAX_RECORDS = 1000
 MAX_BYTES = 4 << 20
 
 
 def read_records(path: Path) -> list[HistoryRow]:
-    """Return the newest records of a file; none if the file is missing. Blocks.
+    """Return the newest records in the file, or an empty list if the file is missing. This function blocks.
 
     :raises OSError: when the file cannot be read.
     """
@@ -38,7 +38,7 @@ def _parse(lines: Iterable[bytes]) -> Iterator[HistoryRow]:
     for line in lines:
         try:
             record = read_row(HistoryRow, json.loads(line))
-        except (ValueError, RecursionError):  # torn by a power failure or a full disk
+        except (ValueError, RecursionError):  # a power failure or a full disk left an incomplete line
             continue
         if record.kind:
             yield record
@@ -50,14 +50,17 @@ def write_json(record: HistoryRow) -> str:
 
 
 class HistoryFile:
-    """Appends to the file, and replaces it by its newest records when it has twice as many as the history. Blocks."""
+    """Appends records to the history file. Its methods block.
+
+    When the file has grown to twice the size of the history, it is rewritten with only the newest records.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._appended = MAX_RECORDS  # the file may have any length, so the first write shortens it
+        self._appended = MAX_RECORDS  # the file's length is unknown, so make the first append trim the file
 
     def append(self, records: Sequence[HistoryRow]) -> None:
-        """Add records, and return when they are on the disk.
+        """Append `records`, and return when they are synced to the disk.
 
         :raises OSError: when the file cannot be written.
         """
@@ -72,7 +75,7 @@ class HistoryFile:
                 data = data[os.write(descriptor, data) :]
             os.fsync(descriptor)
         except OSError:
-            os.ftruncate(descriptor, length)  # the next try would repeat the records that fitted
+            os.ftruncate(descriptor, length)  # undo a partial write, or the retry would duplicate records
             raise
         finally:
             os.close(descriptor)

@@ -1,4 +1,4 @@
-"""The observer "history": turns events into records, and writes them in a thread, so no failover waits for the disk."""
+"""The observer "history" records the daemon's events. A thread writes the file, so no failover waits for the disk."""
 
 from __future__ import annotations
 
@@ -23,23 +23,24 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.history")
 
-#: Events are collected for so long, then written together.
+#: Events are collected for this long, and then written in one batch.
 GATHER_SECONDS = 0.1
 
-#: The pause after a write that failed, and how long a stop waits for the disk.
+#: The pause before a failed write is retried.
 RETRY_SECONDS = 10.0
+#: How long a stopping daemon waits for the last write.
 CLOSE_SECONDS = 0.5
 
-#: From this fitness on a node serves all of a group; see `kubevip.abc.SupportsFitness`.
+#: A node with at least this fitness can serve a whole group; see `kubevip.abc.SupportsFitness`.
 FULL_FITNESS = 50
 
-#: The events that are records as they are.
+#: The events that are recorded unchanged. "fitness" events are merged into "health" records instead.
 _RECORDED = frozenset(("failover", "move", "unheld", "member", "configuration", "command", "daemon"))
 
 
 @asynccontextmanager
 async def open_history(host: Host) -> AsyncGenerator[History]:
-    """Record events while the body runs. A file that cannot be read or written is logged, and harms nothing else."""
+    """Record events while the context is open. An error of the history file is logged, and does not stop the daemon."""
     history = History(host.node_name, HistoryFile(host.state_dir / FILE_NAME))
     history.add("daemon", f"kubevip {__version__} started on {host.node_name}")
     async with create_task_group() as tg:
@@ -54,14 +55,15 @@ async def open_history(host: Host) -> AsyncGenerator[History]:
 
 
 class History:
-    """The records of this node; see `kubevip.abc.SupportsHistory`."""
+    """Keeps this node's recent records in memory, and saves them to the file. See `kubevip.abc.SupportsHistory`."""
 
     def __init__(self, node: str, file: HistoryFile) -> None:
         self._node = node
         self._file = file
         self._records = deque[HistoryRow](maxlen=MAX_RECORDS)
         self._unsaved = deque[HistoryRow](maxlen=MAX_RECORDS)
-        self._health: dict[tuple[str, str], tuple[float, list[str]]] = {}  # by state and reason: since when, groups
+        # Health changes that have no record yet: (state, reason) -> (time of the first change, affected groups).
+        self._health: dict[tuple[str, str], tuple[float, list[str]]] = {}
         self._unwell: set[str] = set()
         self._changed = anyio.Event()
         self._thread = CapacityLimiter(1)
@@ -72,14 +74,14 @@ class History:
         return tuple(self._records)
 
     def notify(self, event: Event) -> None:
-        """Record `event`, if it belongs to the history."""
+        """Record `event` if the history includes events of its kind."""
         if event.name in _RECORDED:
             self.add(event.name, event.message, **event.fields)
         elif event.name == "fitness":
             self._note_fitness(event)
 
     def add(self, kind: str, message: str, **fields: object) -> None:
-        """Add a record with the fields of `HistoryRow`."""
+        """Add a record. `fields` are further fields of `HistoryRow`."""
         record = read_row(HistoryRow, {"time": _now(), **fields, "kind": kind, "message": message})
         record = record._replace(time=round(record.time, 3))
         self._records.append(record)
@@ -87,7 +89,10 @@ class History:
         self._changed.set()
 
     def _note_fitness(self, event: Event) -> None:
-        """Collect the groups for which this node's health changes in the same way; one fault may hit thousands."""
+        """Note a change of this node's health for one group.
+
+        Groups with the same change share one record, because a single fault can affect thousands of groups.
+        """
         group = text(event.fields, "group")
         fitness = number(event.fields, "fitness") or 0
         if fitness < FULL_FITNESS:
@@ -105,7 +110,7 @@ class History:
 
     async def run(self) -> None:
         """Read the earlier records, then save each new one, until cancelled."""
-        with suppress(OSError):  # the first write reports it
+        with suppress(OSError):  # the first write fails for the same reason, and logs the error
             earlier = await in_background(partial(read_records, self._file.path))
             self._records = deque((*earlier, *self._records), maxlen=MAX_RECORDS)
         while True:
@@ -118,7 +123,7 @@ class History:
                 await sleep(RETRY_SECONDS)
 
     async def save(self) -> None:
-        """Write the new records. After a failure they stay in memory, for the next try."""
+        """Write the unsaved records. If the write fails, keep the records in memory for the next attempt."""
         for (state, reason), (since, groups) in self._health.items():
             names = f"group{'s' if len(groups) > 1 else ''} {list_some(groups)}"
             self.add("health", f"{self._node} {state} {names}{reason}", time=since, groups=groups)
@@ -139,4 +144,4 @@ class History:
 
 
 def _now() -> float:
-    return time.time()  # noqa: TID251 -- shown to people, decides nothing
+    return time.time()  # noqa: TID251 -- the time is only displayed

@@ -1,1 +1,1 @@
-"""The native format (`apiVersion: kubevip/v1`): its shape, and its reader."""
+"""Defines the keys of the native configuration format (`apiVersion: kubevip/v1`), and reads files in that format."""

@@ -1,4 +1,4 @@
-"""Reads a file of the native format."""
+"""Converts a parsed file in the native format into the desired state, and collects all of the file's errors."""
 
 from __future__ import annotations
 
@@ -49,20 +49,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The address of a virtual IP whose own address cannot be read; it is never raised.
+#: The placeholder address of a virtual IP whose entry is invalid. It is never assigned to an interface.
 NOWHERE = IPv4Address(0)
 
-#: By type, the proxy whose options a load balancer may have without naming it.
+#: The default proxy for a load balancer type. A load balancer can have that proxy's options without setting `proxy`.
 _USUAL_PROXIES = {"udp": "nft"}
 
-#: How long connections outlive an upgrade, unless `drain` is written.
+#: How long open connections may continue after an upgrade, unless the load balancer sets `drain`.
 UPGRADE_DRAIN_SECONDS = 3600.0
 
 
 def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return the desired state in a native file, and warnings.
+    """Read a parsed file in the native format. Return the desired state and any warnings.
 
-    :raises ConfigError: with all problems of the file, and its readable part.
+    :raises ConfigError: if the file is invalid. The error has all problems, and the part of the file that is valid.
     """
     data, places, problems = spell_sections(data, places)
     reader = _Reader(places)
@@ -80,8 +80,8 @@ class _Reader:
         self.places = places
         self.problems: list[Problem] = []
         self.members: dict[str, tuple[Member, ...]] = {}
-        self.listing: list[str] = []  # the elections that list members, even wrong ones
-        self.checks: list[Instance] = []  # the groups' checks, named like the group: "web", "web#2"
+        self.listing: list[str] = []  # the elections that have `members`, even if the entries are invalid
+        self.checks: list[Instance] = []  # health checks, named after their group: "web", "web#2"
         self.incomplete: set[tuple[str, str]] = set()
 
     def desired(self, data: Mapping[str, object]) -> Desired:
@@ -106,7 +106,7 @@ class _Reader:
         self.problems.append(self.places.problem(message, *path))
 
     def _structured(self, data: Mapping[str, object], cls: type[T], *path: str | int) -> T | None:
-        """Structure the value at `path`, or note its problems and return None."""
+        """Convert `data`, the value at `path`, into `cls`. If it is invalid, record its problems and return None."""
         try:
             return structure(Section(provider="file", data=data, places=self.places.below(*path)), cls)
         except ConfigError as error:
@@ -114,7 +114,7 @@ class _Reader:
             return None
 
     def _file(self, data: dict[str, object]) -> NativeFile:
-        """Structure the top level; malformed sections are noted and left out."""
+        """Convert the top level. An invalid section is reported and skipped, so that the others are still read."""
         section = Section(provider="file", data=data, places=self.places)
         try:
             return structure(section, NativeFile)
@@ -134,7 +134,7 @@ class _Reader:
                 if kind is Kind.AGENT:
                     data.pop("group", None)
                 if kind is Kind.ELECTION and file.cluster and isinstance(data.get("members"), list):
-                    data.setdefault("cluster", file.cluster)  # the members of an election belong to the cluster
+                    data.setdefault("cluster", file.cluster)  # the election inherits the top-level `cluster`
                 if not isinstance(provider, str):
                     self._problem("expected the name of a provider", key, name, "type")
                     continue
@@ -191,7 +191,10 @@ class _Reader:
             yield from self._health_check(f"{group}#{index + 1}" if index else group, data, *path, index)
 
     def _health_check(self, name: str, data: Mapping[str, object], *path: str | int) -> Iterator[NodeCheck]:
-        """Read `{type: apiserver, interval: 2s, ...}`: an instance called `name`, and its timing."""
+        """Read one health check, such as `{type: apiserver, interval: 2s}`, and yield its timing and thresholds.
+
+        The keys that belong to the check's provider become a provider instance called `name` in `self.checks`.
+        """
         shared = {key: value for key, value in data.items() if key in HEALTH_CHECK_KEYS}
         if (check := self._structured(shared, NativeHealthCheck, *path)) is None:
             return
@@ -239,7 +242,7 @@ class _Reader:
             return None
 
     def _incomplete_vip(self, data: Mapping[str, object], index: int) -> VirtualIP:
-        """Return the readable part of an entry with mistakes, so that its references are checked, too."""
+        """Return the valid part of an invalid entry, so that its references to other objects can still be checked."""
         name = text_at(data, "name") or f"virtualIPs[{index}]"
         self.incomplete.add(("virtual IP", name))
         return VirtualIP(
@@ -303,7 +306,7 @@ class _Reader:
     def _incomplete_balancer(
         self, data: Mapping[str, object], options: Mapping[str, Section], index: int
     ) -> LoadBalancer:
-        """Return the readable part of an entry with mistakes, so that its references are checked, too."""
+        """Return the valid part of an invalid entry, so that its references to other objects can still be checked."""
         name = text_at(data, "name") or f"loadBalancers[{index}]"
         self.incomplete.add(("load balancer", name))
         names = [it for it in _list_at(data, "bindTo") if isinstance(it, str)]
@@ -311,7 +314,7 @@ class _Reader:
         backends: list[Backend] = []
         for at, entry in enumerate(_list_at(data, "backends")):
             section = Section(provider="file", data=cast("Mapping[str, object]", entry))
-            with suppress(ConfigError):  # it is reported with the whole entry
+            with suppress(ConfigError):  # the error was already reported for the whole load balancer
                 backends += self._backends_of(structure(section, NativeBackend), "loadBalancers", index, "backends", at)
         return LoadBalancer(
             name=name,
@@ -332,7 +335,10 @@ class _Reader:
         return Section(provider="healthCheck", data=cast("Mapping[str, object]", data), places=places)
 
     def _split_options(self, data: Mapping[str, object], index: int) -> tuple[dict[str, object], dict[str, Section]]:
-        """Split off the section that is named like the provider, or the type: `http: {requestTimeout: 60s}`."""
+        """Separate a load balancer's own keys from the options for its proxy, such as `http: {requestTimeout: 60s}`.
+
+        The key of the options is the name of the proxy, or the load balancer's `type`.
+        """
         own = dict(data)
         options: dict[str, Section] = {}
         for name in (data.get("proxy", _USUAL_PROXIES.get(text_at(data, "type").lower())), data.get("type")):
@@ -377,7 +383,7 @@ class _Reader:
 
     def _backends_of(self, entry: NativeBackend, *path: str | int) -> Sequence[Backend]:
         if entry.source is not None:
-            return []  # the core adds them
+            return []  # the core adds the backends that the source supplies
         plain = Backend(
             address="", port=entry.port or 0, weight=entry.weight, is_backup=entry.backup, is_checked=entry.check
         )
@@ -386,12 +392,12 @@ class _Reader:
             return [evolve(plain, address=named.address, port=named.port, url=named.url)]
         if entry.address is not None:
             return [evolve(plain, address=str(entry.address))]
-        assert entry.members is not None  # checked by its class
+        assert entry.members is not None  # NativeBackend has validated this
         members = self.members.get(entry.members)
         if not members and entry.members not in self.listing:
             known = ", ".join(self.listing) or "none"
             self._problem(f"no election {entry.members!r} lists members (there is {known})", *path, "members")
-        addresses = dict.fromkeys(str(it.address) for it in members or ())  # two that share one are reported with them
+        addresses = dict.fromkeys(str(it.address) for it in members or ())  # `members_of` reports duplicates
         return [evolve(plain, address=address) for address in addresses]
 
     def _check_name(self, name: str, *path: str | int) -> None:
@@ -400,19 +406,19 @@ class _Reader:
 
 
 def text_at(data: Mapping[str, object], key: str) -> str:
-    """Return the text at `key`; "" where there is none."""
+    """Return the string at `key`, or "" if the value is missing or is not a string."""
     value = data.get(key)
     return value if isinstance(value, str) else ""
 
 
 def _list_at(data: Mapping[str, object], key: str) -> list[object]:
-    """Return the list at `key`; an empty one where there is none."""
+    """Return the list at `key`, or an empty list if the value is missing or is not a list."""
     value = data.get(key)
     return cast("list[object]", value) if isinstance(value, list) else []
 
 
 def _has_priorities(file: NativeFile, election: str) -> bool:
-    """Return whether an election ranks its nodes itself: its section, or one of its members, has a `priority`."""
+    """Return whether an election ranks its nodes by priority, which is true if it or a member sets `priority`."""
     section = file.elections.get(election or next(iter(file.elections), "")) or {}
     entries = [section, *_list_at(section, "members")]
     return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)
@@ -423,12 +429,12 @@ def _list_routes(options: Mapping[str, object]) -> list[Mapping[str, object]]:
 
 
 def _answers_itself(options: Mapping[str, object]) -> bool:
-    """Return whether a load balancer with these options of its proxy has a use without backends."""
+    """Return whether these proxy options redirect or answer requests, so that the load balancer needs no backends."""
     return bool(options.get("redirectToHttps")) or any("answer" in it for it in _list_routes(options))
 
 
 def _list_backends_of_routes(options: Mapping[str, object]) -> Iterator[Backend]:
-    """Yield the backends that the routes in a proxy's options name as HOST:PORT. The proxy reports malformed names."""
+    """Yield each backend that a route in `options` names as HOST:PORT. Skip invalid names, which the proxy reports."""
     for route in _list_routes(options):
         for name in _list_at(route, "backends"):
             with suppress(ValueError):

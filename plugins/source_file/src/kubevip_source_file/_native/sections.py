@@ -1,4 +1,4 @@
-"""Checks the sections of a native file as a whole: mistyped names, empty sections, and their entries together."""
+"""Finds mistyped top-level keys in a native file, and warns about virtual IPs that are not fully announced."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ SECTIONS = (*KINDS, "cluster", "groups", "virtualIPs", "loadBalancers")
 
 
 def spell_sections(data: Mapping[str, object], places: Places) -> tuple[dict[str, object], Places, list[Problem]]:
-    """Return `data` with its sections spelt correctly, so that their content is read; and the mistakes.
+    """Correct mistyped top-level keys, so that the content of those sections can still be validated.
 
-    A section without anything in it, as it is when all its lines are comments, is left out.
+    Return the corrected data, its places, and an error for each mistyped key. An empty section is omitted. A section is
+    empty, for example, when all of its lines are commented out.
     """
     spelt: dict[str, object] = {}
     inner = dict(places.inner)
@@ -45,7 +46,10 @@ def _section_meant(key: str) -> str:
 
 
 def unannounced(desired: Desired) -> Iterator[Problem]:
-    """Yield a warning for each address that no device gets, or whose moves are announced to no neighbour."""
+    """Yield a warning for each virtual IP that has only one of the announcers `address` and `arp`.
+
+    Without `address`, no interface gets the virtual IP. Without `arp`, neighbours do not learn of a failover.
+    """
     providers = {it.name: it.section.provider for it in desired.instances if it.kind is Kind.ELECTION}
     elections = {group.name: group.election for group in desired.groups}
     for vip in desired.vips:

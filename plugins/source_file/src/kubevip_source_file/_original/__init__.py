@@ -1,1 +1,1 @@
-"""kube-vip's own format of its first year: its shape, the variables that override it, and its reader."""
+"""Reads the original configuration format of kube-vip 0.1, and the environment variables that override its keys."""

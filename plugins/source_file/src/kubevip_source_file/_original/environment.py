@@ -1,7 +1,8 @@
-"""The environment variables of kube-vip's first year, which override a file of its format.
+"""Applies the environment variables of early kube-vip versions, which override keys of a file in the original format.
 
-Each variable replaces its key in the file's data before the checks, so it is checked like the file, under its own name.
-`lb_...` act on the first load balancer, which is made if there is none.
+Each variable replaces its key in the parsed file before validation. The value is therefore validated like any value in
+the file, but an error names the variable. Most `lb_...` variables apply to the first load balancer, which is created if
+the file has none.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
     from kubevip_source_file._text.yaml import Path
 
-#: strconv.ParseBool, which read them.
+#: The spellings that Go's strconv.ParseBool accepts, because kube-vip parsed these variables with that function.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
@@ -25,18 +26,18 @@ def _boolean(text: str) -> object:
 
 
 def _integer(text: str) -> object:
-    """Read a decimal number; other text stays text, which the check of the key refuses."""
+    """Parse a decimal number. Return any other text unchanged, so that the key's validation rejects it."""
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
 def _endpoint(text: str) -> dict[str, object]:
-    """Read ADDRESS:PORT; an IPv6 address may stand in brackets."""
+    """Parse ADDRESS:PORT. An IPv6 address may be enclosed in brackets."""
     address, _, port = text.rpartition(":")
     return {"address": address.removeprefix("[").removesuffix("]"), "port": _integer(port)}
 
 
 def _peer(text: str) -> object:
-    """Read ID:ADDRESS:PORT."""
+    """Parse ID:ADDRESS:PORT."""
     name, _, rest = text.partition(":")
     return {"id": name, **_endpoint(rest)}
 
@@ -49,7 +50,7 @@ def _backends(text: str) -> object:
     return [_endpoint(part.strip()) for part in text.split(",") if part.strip()]
 
 
-#: Variable -> where its value goes in the data, and how to read it.
+#: For each variable: the path of the key that it overrides, and the function that parses its value.
 OVERRIDES: Mapping[str, tuple[Path, Callable[[str], object]]] = {
     "vip_interface": (("interface",), str),
     "vip_address": (("vip",), str),
@@ -71,17 +72,17 @@ OVERRIDES: Mapping[str, tuple[Path, Callable[[str], object]]] = {
     "lb_backends": (("loadBalancers", 0, "backends"), _backends),
 }
 
-#: The variables that give kube-vip the prefix length of the address; the first that is set counts.
+#: The variables for the prefix length of the virtual IP. If both are set, the first one applies.
 PREFIX_VARIABLES = ("vip_subnet", "vip_cidr")
 
-#: Variables of that time that mean nothing here, each with its replacement.
+#: Variables of early kube-vip versions that kubevip ignores, each with advice on what to use instead.
 OBSOLETE: Mapping[str, str] = {
     "vip_loglevel": "use --log-level or KUBEVIP_LOG_LEVEL",
     "vip_configmap": "it stands for a source where there is no file; here write sources: {k8s: {mode: configmap}}",
     "vip_remotepeers": "kube-vip never read it; use vip_peers",
 }
 
-#: Variables that configure a later kube-vip, which needs no file.
+#: Variables of later kube-vip versions, which have no configuration file. Only `kubevip manager` reads them.
 _OF_MANAGER = ("address", "cp_enable", "svc_enable")
 
 
@@ -92,12 +93,12 @@ def warnings_of_manager(environment: Mapping[str, str]) -> tuple[Problem, ...]:
 
 
 def variables_of_a_file(environment: Mapping[str, str]) -> list[str]:
-    """Return the variables that are set and override a file."""
+    """Return the names of the variables in `OVERRIDES` that are set in `environment`."""
     return [name for name in OVERRIDES if environment.get(name)]
 
 
 def warnings_beside_native(environment: Mapping[str, str]) -> tuple[Problem, ...]:
-    """Return a warning for each variable that is set although the file is of the native format."""
+    """Return a warning for each kube-vip variable that is set. A file in the native format ignores these variables."""
     return tuple(
         _warning(name, "is ignored: the file is of the native format")
         for name in (*OVERRIDES, *PREFIX_VARIABLES, *OBSOLETE)
@@ -108,9 +109,9 @@ def warnings_beside_native(environment: Mapping[str, str]) -> tuple[Problem, ...
 def override(
     data: dict[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Places, tuple[Problem, ...]]:
-    """Write the values of the environment into `data`, whose keys are spelt as in `OVERRIDES`.
+    """Apply the environment variables to `data`, whose keys must already be spelled as in `OVERRIDES`.
 
-    :returns: the places of the result, and warnings.
+    :returns: the updated `places`, in which each overridden key points to its variable, and any warnings.
     """
     inner = dict(places.inner)
     for name, (path, read) in OVERRIDES.items():
@@ -118,7 +119,7 @@ def override(
             continue
         target = _first_load_balancer(data) if path[0] == "loadBalancers" else data
         if target is None:
-            continue  # the file's value is no list of mappings, and is refused for that
+            continue  # `loadBalancers` is not a list of mappings, which validation reports later
         for known in [known for known in inner if known[: len(path)] == path]:
             del inner[known]
         value = target[cast("str", path[-1])] = read(text)

@@ -1,4 +1,4 @@
-"""Reads a file of kube-vip's own format, with the variables that override it."""
+"""Converts a file in kube-vip's original format, and the variables that override it, into the desired state."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The name of the one virtual IP and of its group.
+#: The original format has a single, unnamed virtual IP. kubevip gives this name to that address and to its group.
 VIP = "vip"
 
-#: Keys of the Equinix Metal (Packet) support, which ended with that service.
+#: The keys for Equinix Metal (formerly Packet). They are rejected, because that service has shut down.
 PACKET_KEYS = ("enablePacket", "packetAPIKey", "packetProject")
 
 
 def read_original(
     data: Mapping[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return the desired state in a file of the original format and the environment, and warnings.
+    """Read a parsed file in the original format, with its environment variables. Return the desired state and warnings.
 
-    :raises ConfigError: with all problems of the file, and its readable part.
+    :raises ConfigError: if the file is invalid. The error has all problems, and the part of the file that is valid.
     """
     reader = _Reader(data, places, environment)
     desired = reader.desired()
@@ -124,7 +124,7 @@ class _Reader:
         )
 
     def _prefix_length(self, address: IPAddress) -> int | None:
-        """Return the length behind the address, else that of the variable for it."""
+        """Return the prefix length that follows the address in `vip`. If there is none, use the environment."""
         prefix = self.prefix
         place = self.places.at("vip")
         name = next((name for name in PREFIX_VARIABLES if self.environment.get(name)), None)
@@ -141,7 +141,7 @@ class _Reader:
         self.problems.append(self.places.problem(message, *path, severity=severity))
 
     def _structured(self, data: Mapping[str, object], cls: type[T], *path: str | int) -> T | None:
-        """Structure the value at `path`, or note its problems and return None."""
+        """Convert `data`, the value at `path`, into `cls`. If it is invalid, record its problems and return None."""
         try:
             return structure(Section(provider="file", data=data, places=self.places.below(*path)), cls)
         except ConfigError as error:
@@ -149,7 +149,7 @@ class _Reader:
             return None
 
     def _file(self, data: Mapping[str, object]) -> OriginalFile:
-        """Structure the top level key by key; malformed keys are noted and left out."""
+        """Convert the top-level keys one by one. Report and skip an invalid key, and still read the others."""
         good: dict[str, object] = {}
         for key, value in data.items():
             section = Section(provider="file", data={key: value}, places=self.places)
@@ -162,7 +162,7 @@ class _Reader:
         return structure(Section(provider="file", data=good, places=self.places), OriginalFile)
 
     def _peers(self) -> tuple[OriginalPeer | None, list[tuple[OriginalPeer, Places]]]:
-        """Return the local peer and all peers; a remote one with the local address is the local one again."""
+        """Return the local peer, and the list of all peers. A remote peer with the local peer's address is skipped."""
         local: OriginalPeer | None = None
         peers: list[tuple[OriginalPeer, Places]] = []
         if self.file.local_peer:
@@ -173,7 +173,7 @@ class _Reader:
             peer = self._structured(data, OriginalPeer, "remotePeers", index)
             if peer is not None and (local is None or peer.address != local.address):
                 peers.append((peer, self.places.below("remotePeers", index)))
-        peers.sort(key=lambda peer: peer[0].id)  # each machine's file lists another one first
+        peers.sort(key=lambda peer: peer[0].id)  # give all machines the same order, although their files differ
         return local, peers
 
     def _election(
@@ -218,7 +218,7 @@ class _Reader:
         return Places(root=self.places.at("vip"), inner=inner)
 
     def _places_of_raft(self, peers: list[tuple[OriginalPeer, Places]]) -> Places:
-        """Give each key of raft's section the place of the original key that it comes from."""
+        """Map each key of the generated raft section to its original key, so that errors point to the user's line."""
         inner: dict[tuple[str | int, ...], Place] = {
             ("members",): self.places.at("remotePeers"),
             ("standFirst",): self.places.at("startAsLeader"),
@@ -276,7 +276,7 @@ class _Reader:
             )
 
     def _incomplete_balancer(self, data: Mapping[str, object], index: int) -> LoadBalancer:
-        """Return the type of an entry with mistakes, so that it is checked, too."""
+        """Return a placeholder for an invalid load balancer, so that its `type` can still be validated."""
         name = f"loadBalancers[{index}]"
         kind = data.get("type")
         self.incomplete.add(("load balancer", name))
@@ -285,7 +285,7 @@ class _Reader:
         return LoadBalancer(name=name, protocol=protocol, proxy=protocol, port=0, places=places)
 
     def _places_of_load_balancer(self, index: int) -> Places:
-        """Give `bindTo` the place of `bindToVip`."""
+        """Map the native keys of a load balancer to the original keys, such as `bindTo` to `bindToVip`, for errors."""
         places = self.places.below("loadBalancers", index)
         place = places.at("bindToVip")
         inner: dict[tuple[str | int, ...], Place] = {("bindTo",): place, ("bindTo", 0): place}
@@ -310,7 +310,7 @@ class _Reader:
         if not 0 <= balancer.backend_port <= 65535:
             self._problem(f"expected an integer 1-65535, got {balancer.backend_port}", *path, "backendPort")
         elif balancer.backend_port or (not balancer.backends and balancer.bind_to_vip):
-            # Without a port of their own, peers serve the port of the balancer on their own addresses.
+            # Without `backendPort`, each peer is a backend at its own address and the load balancer's port.
             port = balancer.backend_port or balancer.port
             for member in members:
                 if (str(member.address), port) not in seen:
@@ -322,9 +322,10 @@ class _Reader:
             self._problem(message, *path, severity=Severity.WARNING)
 
     def _backend(self, data: Mapping[str, object], *path: str | int) -> Backend | None:
-        """Read a backend; kube-vip's documentation writes URLs as addresses, so they may stand there.
+        """Read one backend, or report its problems and return None.
 
-        Its samples print "" and 0 for missing values.
+        `address` may contain a URL, because kube-vip's documentation uses it that way. The values "" and 0 mean that a
+        key is unset, because kube-vip's samples write them for missing values.
         """
         written = {key: value for key, value in data.items() if value != "" and (value != 0 or value is False)}
         given = self._structured(written, OriginalBackend, *path)

@@ -1,6 +1,7 @@
-"""Describes configuration classes in JSON Schema (draft 7), with the types that `kubevip.structure` reads.
+"""Converts attrs configuration classes into JSON Schema (draft 7), for the types that `kubevip.structure` supports.
 
-A schema knows keys and types. A class's own checks of values are code, and only `kubevip check` runs them.
+The schema describes only keys and types. The validators of a class are Python code, so only `kubevip check` can apply
+them.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ _SCALARS: Mapping[object, Schema] = {
 
 
 def any_of(*schemas: Schema) -> Schema:
-    """Return the schema of a value that fits one of `schemas`; without any, no value fits."""
+    """Return a schema that matches any of `schemas`. If `schemas` is empty, the result matches nothing."""
     distinct = [it for index, it in enumerate(schemas) if it not in schemas[:index]]
     if len(distinct) == 2 and NULL in distinct:
         (other,) = (it for it in distinct if it != NULL)
-        if isinstance(other.get("type"), str):  # a validator then names the wrong key, and not the whole value
+        if isinstance(other.get("type"), str):  # unlike anyOf, this lets validators point to the invalid key
             return other | {"type": [other["type"], "null"]}
     return {"anyOf": distinct} if len(distinct) > 1 else distinct[0] if distinct else {"not": {}}
 
@@ -60,7 +61,7 @@ def mapping_of(value: Schema) -> Schema:
 def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema) -> Schema:  # Any: an attrs class
     """Return the schema of an attrs class. `given` adds keys, or replaces the types of keys.
 
-    :param within: the classes that contain this one.
+    :param within: the classes that enclose `cls`, to detect recursion.
     """
     fields = {key_of(it): it for it in attrs.fields(attrs.resolve_types(cls)) if it.init}
     texts = _read_field_docstrings(cls)
@@ -88,7 +89,7 @@ def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a t
         return list_of(_describe_type(inner[0], within))
     if origin in (Mapping, dict):
         return mapping_of(_describe_type(inner[1], within))
-    if kind in within:  # a class that contains itself would never end
+    if kind in within:  # stop at a class that contains itself
         return {"type": "object"}
     if attrs.has(kind):
         return describe_class(kind, within)
@@ -98,7 +99,10 @@ def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a t
 
 
 def _read_field_docstrings(cls: type) -> dict[str, str]:
-    """Return the text below each field. Python does not keep those, so they come from the source, if there is one."""
+    """Return the docstring of each field of `cls`, by field name.
+
+    Python discards these docstrings, so this function parses the source code. It skips a class whose source is missing.
+    """
     texts: dict[str, str] = {}
     for base in reversed(cls.__mro__[:-1]):
         try:

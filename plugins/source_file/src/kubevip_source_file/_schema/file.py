@@ -1,4 +1,4 @@
-"""Puts the schema of a whole file together, of both formats, with the sections of the installed providers."""
+"""Builds the JSON Schema of a whole configuration file. It covers both formats and all installed providers."""
 
 from __future__ import annotations
 
@@ -34,11 +34,14 @@ def describe_file(providers: Mapping[Kind, Providers]) -> Schema:
 
 
 def _in_files(providers: Providers) -> Providers:
-    return {name: it for name, it in providers.items() if name != "static"}  # only programs can make that source
+    return {name: it for name, it in providers.items() if name != "static"}  # a file cannot configure "static"
 
 
 def _describe_provider(kind: Kind, provider: AnyProvider) -> dict[str, Schema]:
-    """Describe a provider's section, with the keys that the file source reads itself; and its options."""
+    """Return the schemas of a provider's section and of its options, if it has any.
+
+    The section also allows the keys that the file source handles for the provider, such as `type`.
+    """
     shared: dict[str, Schema] = {"type": {"const": provider.name}}
     if kind is Kind.AGENT:
         shared["group"] = any_of(TEXT, NULL)
@@ -63,7 +66,10 @@ def _describe_typed(kind: Kind, providers: Providers) -> Schema:
 
 
 def _describe_instances(kind: Kind, providers: Providers) -> Schema:
-    """Describe `elections` or its like. An instance without `type` is named like its provider, and may be empty."""
+    """Describe a top-level section that maps names to provider instances, such as `elections`.
+
+    An instance without `type` must have the name of its provider, and may be empty.
+    """
     typed = _describe_typed(kind, providers)
     named = {
         name: {
@@ -78,7 +84,7 @@ def _describe_instances(kind: Kind, providers: Providers) -> Schema:
 
 
 def _describe_options(kind: Kind, providers: Providers, key: str | None = None) -> Schema:
-    """Describe the options that may stand below `key`: the name of a provider, or a protocol. None: any of them."""
+    """Describe the options allowed under `key`, which is a provider name or a protocol. None means any provider."""
     fitting = (it for it in providers.values() if key is None or key == it.name or key in it.protocols)
     return any_of(*(_refer(kind, "options", it.name) for it in fitting if it.options is not None))
 
@@ -88,7 +94,7 @@ def _describe_load_balancer(proxies: Providers) -> Schema:
     options = {key: _describe_options(Kind.PROXY, proxies, key) for key in sorted(keys)}
     check = any_of(describe_class(BackendCheck), NULL)
     schema = describe_class(native.NativeLoadBalancer, healthCheck=check, **options)
-    # `proxy` may name an instance, and the options may stand below that name.
+    # If `proxy` names a user-defined instance, the key of the options can be that name, which the schema cannot know.
     return schema | {
         "additionalProperties": _describe_options(Kind.PROXY, proxies),
         "if": {"required": ["proxy"], "properties": {"proxy": {"not": {"enum": [*proxies, None]}}}},
@@ -112,7 +118,7 @@ def _describe_native(providers: Mapping[Kind, Providers]) -> Schema:
 
 def _describe_original(proxies: Providers) -> Schema:
     peer = _in_any_case(describe_class(original.OriginalPeer))
-    # kube-vip's samples print 0 or "" for a backend's missing values, and the reader drops those, whatever their key.
+    # kube-vip's samples write 0 or "" for a backend's unset values. The reader ignores these values under any key.
     unset: Schema = {"enum": [0, ""]}
     backend = describe_class(original.OriginalBackend)
     backend["properties"] = {key: any_of(it, unset) for key, it in backend["properties"].items()}
@@ -127,10 +133,10 @@ def _describe_original(proxies: Providers) -> Schema:
 
 
 def _in_any_case(schema: Schema) -> Schema:
-    """Let the keys of a mapping be written as kube-vip reads them: in any case, and null for a default."""
+    """Make the keys in `schema` case-insensitive, and allow null for the default value, as kube-vip does."""
     patterns = {
         f"^{''.join(f'[{letter.lower()}{letter.upper()}]' for letter in key)}$": any_of(value, NULL)
         for key, value in schema["properties"].items()
     }
-    named: dict[str, Schema] = {key: {} for key in schema["properties"]}  # editors offer these
+    named: dict[str, Schema] = {key: {} for key in schema["properties"]}  # editors complete only these keys
     return {"type": "object", "properties": named, "patternProperties": patterns, "additionalProperties": False}

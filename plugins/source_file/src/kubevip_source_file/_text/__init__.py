@@ -1,1 +1,1 @@
-"""From the bytes of a file to plain values that know their line."""
+"""Parses the bytes of a file into plain Python values, and records each value's line number for error messages."""

@@ -1,4 +1,4 @@
-"""The text of a file before it is YAML: its encoding, and the traces of editors, templates and web pages."""
+"""Decodes a configuration file, and explains syntax errors that come from editors, templates or copy and paste."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: A line of a text that counts from 1, and its problem.
+#: A line number, starting at 1, and a message about that line.
 Finding = tuple[int, str]
 
 _FENCE = re.compile(r"\s*(```|~~~)")
@@ -19,7 +19,7 @@ _COMMENT = re.compile(r"(^|\s)#.*")
 _PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{%.*?%\}|<%.*?%>|\$\{[^}]*\}")
 _CURLY_QUOTES = re.compile("[\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb]")
 
-#: Messages of parsers, each with its meaning for the author of the line.
+#: Patterns for the error messages of the YAML parsers, each with a clearer message for the user.
 _EXPLANATIONS: tuple[tuple[str, str], ...] = (
     ("mapping values are not allowed", 'a ":" too many: quote the text that has it, or mend the indentation'),
     ("unexpected end of stream|while scanning a quoted scalar", "a quote that begins here is not closed"),
@@ -36,7 +36,7 @@ _EXPLANATIONS: tuple[tuple[str, str], ...] = (
 
 
 class EncodingError(ValueError):
-    """Bytes that are no text; `line` is their line."""
+    """The file is not valid UTF-8 or UTF-16. `line` is the number of the line with the first invalid byte."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -44,9 +44,9 @@ class EncodingError(ValueError):
 
 
 def decode(data: bytes) -> str:
-    """Return the text of a file: UTF-8, or UTF-16 where it is marked as such (YAML 1.2.2, 5.2).
+    """Decode a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark (YAML 1.2.2, 5.2).
 
-    :raises EncodingError: for anything else.
+    :raises EncodingError: if the bytes are not valid in that encoding.
     """
     encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     try:
@@ -58,7 +58,10 @@ def decode(data: bytes) -> str:
 
 
 def explain(text: str, line: int, message: str) -> list[Finding]:
-    """Explain, in its author's words, why a parser that stopped at `line` cannot read `text`; else return `message`."""
+    """Return the likely cause of a YAML syntax error at `line`, in plain words.
+
+    If no common mistake explains the error, the result has the parser's own `message`.
+    """
     lines = text.splitlines()
     if fences := [number for number, it in enumerate(lines, 1) if _FENCE.match(it)]:
         which = " and ".join(map(str, fences))
@@ -68,7 +71,7 @@ def explain(text: str, line: int, message: str) -> list[Finding]:
         return [(number, "the line begins with a tab: indent it with spaces") for number in tabs]
     if unfilled := list(_unfilled(lines)):
         return unfilled
-    for number in (line, line - 1):  # a parser may notice it one line later
+    for number in (line, line - 1):  # the parser may report the error one line too late
         here = lines[number - 1] if 0 < number <= len(lines) else ""
         if strange := look_alike(_COMMENT.sub("", here)):
             return [(number, strange)]
@@ -77,21 +80,21 @@ def explain(text: str, line: int, message: str) -> list[Finding]:
 
 
 def _unfilled(lines: list[str]) -> Iterator[Finding]:
-    """Yield each placeholder that is still there; comments may have some."""
+    """Yield a finding for each unfilled template placeholder outside of comments."""
     for number, line in enumerate(lines, 1):
         for found in _PLACEHOLDER.findall(_COMMENT.sub("", line)):
             yield number, placeholder(found)
 
 
 def may_have_hints(data: bytes) -> bool:
-    """Return whether the values are worth a look: a text of plain characters without any braces has no hint."""
+    """Return whether `data` may contain a placeholder or a look-alike character. This quick test avoids a full scan."""
     return not data.isascii() or any(mark in data for mark in (b"{{", b"{%", b"<%", b"${"))
 
 
 def placeholder(text: str) -> str:
-    """Describe a placeholder that a template or a shell should have replaced; "" when the text is none.
+    """Return a message if `text` contains a placeholder that a template or a shell should have replaced, else "".
 
-    The message leaves out its content, because the text may be a password that only looks like a placeholder.
+    The message omits the placeholder's content, because `text` may be a password that only looks like a placeholder.
     """
     found = _PLACEHOLDER.search(text)
     if found is None:
@@ -101,7 +104,7 @@ def placeholder(text: str) -> str:
 
 
 def look_alike(text: str) -> str:
-    """Name a character of `text` that looks like another one that was probably meant; "" when there is none."""
+    """Return a message if `text` has an invisible character, an unusual space or a typographic quote, else ""."""
     for character in text:
         if character == "\t" or character.isascii():
             continue

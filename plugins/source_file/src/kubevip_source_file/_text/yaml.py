@@ -1,9 +1,11 @@
-"""Reads YAML into plain values with the line of each, within bounds.
+"""Parses YAML into plain Python values, records the line of each value, and limits the size of the document.
 
-YAML 1.2 core schema: `yes` is a string, `010` is ten, 52:54:00:12:34:56 is no number. One document that is not empty;
-keys are strings and unique; tags other than the schema's own are refused. Merge keys (`<<`) work as in YAML 1.1.
-Aliases are allowed but counted as the values that they stand for, so a document cannot unfold beyond the limit.
-No message repeats a value, because it may be a password.
+Scalars follow the YAML 1.2 core schema: `yes` is a string, `010` is ten, and 52:54:00:12:34:56 is a string. A file may
+have only one non-empty document. Keys must be unique strings. Tags outside the core schema are rejected. Merge keys
+(`<<`) work as in YAML 1.1.
+
+Aliases are allowed. Each alias adds the size of its target to the size of the document, so aliases cannot expand a
+document beyond the limit. Error messages never quote a value, because the value may be a password.
 """
 
 from __future__ import annotations
@@ -24,15 +26,16 @@ if TYPE_CHECKING:
 
     from kubevip_source_file._text.text import Finding
 
-#: Where a value stands: keys and indices.
+#: The position of a value in the document, as the mapping keys and list indices that lead to it.
 Path = tuple[str | int, ...]
-#: The line of each value in a mapping or list, and the lines of its inner values; an alias shares them.
+#: For each item of a mapping or list: its line number, and the `Lines` of its own items. An alias reuses its target's.
 Lines = dict[str | int, "tuple[int, Lines]"]
 
-#: A thousand load balancers with 30 backends each, written out, are 1.2 MB and 100,000 values.
+#: The size limit of a file. For comparison, 1,000 load balancers with 30 backends each take 1.2 MB and 100,000 values.
 LARGEST_BYTES = 4 << 20
-#: Values of a document, aliases unfolded.
+#: The maximum number of values in a document, after expanding aliases.
 MOST_VALUES = 400_000
+#: The maximum depth of nesting.
 DEEPEST = 24
 
 _NO_TAGS = "such a tag (!) is not allowed; quote a text that begins with !"
@@ -44,7 +47,7 @@ _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 _NOT_FINITE = re.compile(r"([-+]?)\.(inf|Inf|INF|nan|NaN|NAN)")
 _NO_STRING = re.compile("|".join(it.pattern for it in (_NULL, _BOOL, _INT, _FLOAT, _NOT_FINITE)))
 
-#: The C parser where PyYAML was built with it, else the slow one.
+#: PyYAML's C parser if it is available, and otherwise the slower parser in pure Python.
 _LOADER: type[yaml.SafeLoader] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
@@ -57,7 +60,7 @@ class Document:
 
 
 class _RefusedError(Exception):
-    """Reading cannot go on."""
+    """The document has an error that ends the parsing."""
 
 
 class _KeyError(Exception):
@@ -65,15 +68,15 @@ class _KeyError(Exception):
 
 
 def _strange_key(key: object) -> str:
-    """Describe the mistake of a key that is no string."""
+    """Return the error message for a key that is not a string."""
     if isinstance(key, int | float) and not isinstance(key, bool):
         return "a number stands where a key is expected: is the comma before it one too many? A key is text: quote it"
     return "a key is not a string; quote it"
 
 
-@define  # not frozen, which is slower to make: a large file has a hundred thousand
+@define  # not frozen, because frozen instances are slower to create, and a large file has 100,000 nodes
 class _Node:
-    """A value, the lines of it and its children, the number of values in it, and their depth."""
+    """A parsed value with its line numbers. `count` and `depth` measure the value, to enforce the size limits."""
 
     value: object
     line: int
@@ -83,7 +86,7 @@ class _Node:
 
 
 class _Places(Mapping[Path, Place]):
-    """The place of each value by its path, made when it is asked for: a large file has a hundred thousand."""
+    """Maps each path to its `Place` (file and line). Places are created on demand, because a file can have 100,000."""
 
     def __init__(self, file: str, lines: Lines) -> None:
         self._file = file
@@ -153,7 +156,10 @@ def _refusal(file: str, *findings: Finding) -> ConfigError:
 
 @define
 class _Builder:
-    """Builds values from the events of a parser, which does not recurse and is stopped at the first excess."""
+    """Builds values from the events of the YAML parser, and stops as soon as the document exceeds a limit.
+
+    The event parser itself does not recurse, so a deeply nested document cannot overflow the stack.
+    """
 
     events: Iterator[yaml.Event]
     bad_keys: list[tuple[Path, int, str]] = Factory(list[tuple[Path, int, str]])
@@ -169,7 +175,7 @@ class _Builder:
                 begins = self.line
                 node = self._node(self._next(), ())
                 if node.value is None:
-                    continue  # as a trailing "---" makes it
+                    continue  # skip an empty document, such as the one after a trailing "---"
                 if root is not None:
                     self.line = begins
                     raise _RefusedError("a second document begins here; a configuration is one document")
@@ -195,7 +201,7 @@ class _Builder:
             _check_tag(event.tag, "map")
             node = self._mapping(path)
         else:
-            assert isinstance(event, yaml.SequenceStartEvent)  # the grammar of the parser leaves nothing else
+            assert isinstance(event, yaml.SequenceStartEvent)  # the parser emits no other event here
             _check_tag(event.tag, "seq")
             node = self._sequence(path)
         if event.anchor is not None:
@@ -239,7 +245,7 @@ class _Builder:
                 self.bad_keys.append(((*path, key), key_line, message))
             value[key] = node.value
             inner[key] = key_line, node.inner
-        for node in merged:  # an own key wins over a merged one, and the first one merged over the next
+        for node in merged:  # explicit keys override merged keys, and earlier merges override later merges
             mapping = cast("dict[str, object]", node.value)
             for key in mapping.keys() - value.keys():
                 value[key] = mapping[key]
@@ -263,7 +269,7 @@ class _Builder:
 
 
 def _to_merge(node: _Node) -> list[_Node]:
-    """Return the mappings that a merge key stands for (https://yaml.org/type/merge.html)."""
+    """Return the mappings that the value of a merge key refers to (https://yaml.org/type/merge.html)."""
     value = node.value
     if isinstance(value, dict):
         return [node]

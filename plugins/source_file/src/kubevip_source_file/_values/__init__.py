@@ -1,1 +1,1 @@
-"""Values that both formats have: addresses, prefixes, members."""
+"""Parses and validates the values that both configuration formats use: addresses, names, prefixes and members."""

@@ -1,4 +1,4 @@
-"""Checks values beyond their type: whether an address can be used, and a name typed in a command."""
+"""Validates addresses, names and backend URLs in the configuration, beyond checking their types."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
 
-#: The kernel's limit is 15 bytes and forbids "/" and white space (dev_valid_name); shells and rules forbid the rest.
+#: The kernel allows 15 bytes without "/" or white space (dev_valid_name). This pattern is stricter, so that a name is
+#: also safe in shell commands and firewall rules.
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"  # RFC 1123 2.1, and "_", which names of containers have
+_LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"  # RFC 1123 2.1, plus "_" for container names
 _HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*\.?")
-_HAS_CREDENTIALS = re.compile(r"[^/]*@|[^/]*:(?!\d+/).*@")  # a password may have a "/"
+_HAS_CREDENTIALS = re.compile(r"[^/]*@|[^/]*:(?!\d+/).*@")  # a password may contain a "/"
 _BROADCAST = IPv4Address("255.255.255.255")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 def why_not_one_host(address: IPAddress) -> str:
-    """Return why `address` cannot be that of one machine; "" if it can."""
+    """Return why `address` cannot identify a single host, or "" if it can."""
     if address.is_unspecified:
         return f"{address} means any address; name one"
     if address.is_multicast:
@@ -42,13 +43,16 @@ def virtual_address(_: object, attribute: Attribute[Any], address: IPAddress) ->
 
 
 def host_address(_: object, attribute: Attribute[Any], address: IPAddress | None) -> None:
-    """Validate the address of a member or backend: one machine, which may be this one."""
+    """Validate the address of a member or backend. It must identify a single host, which may be the local host."""
     if address is not None and (why := why_not_one_host(address)):
         raise ValueError(why)
 
 
 def backend_host(_: object, attribute: Attribute[Any], host: IPAddress | str | None) -> None:
-    """Validate the address or host name of a backend. A mistyped address is no name: its last part is a number."""
+    """Validate the IP address or host name of a backend.
+
+    A name whose last label starts with a digit is rejected, because such a name is usually a mistyped IP address.
+    """
     if not isinstance(host, str):
         host_address(_, attribute, host)
     elif not _HOST_NAME.fullmatch(host) or re.search(r"^\d+$|\.\d[^.]*\.?$", host):
@@ -57,15 +61,15 @@ def backend_host(_: object, attribute: Attribute[Any], host: IPAddress | str | N
 
 
 def interface_name(_: object, attribute: Attribute[Any], name: str) -> None:
-    """Validate the name of a network device, or "auto"."""
+    """Validate the name of a network interface. The value "auto" is also valid."""
     if not _INTERFACE.fullmatch(name):
         raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"')
 
 
 def object_name_problem(name: str) -> str:
-    """Return why `name` cannot be that of a virtual IP, a group, a member, an instance; "" if it can.
+    """Return why `name` is invalid for a virtual IP, group, member or provider instance, or "" if it is valid.
 
-    Such names are typed in commands, shown in tables and sent to peers.
+    These names are restricted because users type them in commands, tables show them, and peers receive them.
     """
     if _NAME.fullmatch(name):
         return ""
@@ -73,31 +77,33 @@ def object_name_problem(name: str) -> str:
 
 
 def object_name(_: object, attribute: Attribute[Any], name: str) -> None:
-    """Validate such a name."""
+    """Validate the name of a virtual IP, group, member or provider instance."""
     if message := object_name_problem(name):
         raise ValueError(message)
 
 
 def free_text_problem(name: str) -> str:
-    """Return why `name` cannot be that of a load balancer, which is any printable line; "" if it can."""
+    """Return why `name` is invalid for a load balancer, or "" if it is valid. Any short printable line is valid."""
     if name.strip() and name.isprintable() and len(name) <= 200:
         return ""
     return f"expected a name of up to 200 characters that print, got {name[:80]!r}"
 
 
 def free_text(_: object, attribute: Attribute[Any], name: str) -> None:
-    """Validate such a name."""
+    """Validate the name of a load balancer."""
     if message := free_text_problem(name):
         raise ValueError(message)
 
 
 def backend_url(text: str, port_beside: int | None = None) -> Backend:
-    """Return the backend that a URL names; its port is the one beside the URL, or the scheme's, where it has none.
+    """Parse the URL of a backend.
 
-    :raises ValueError: for anything but http(s)://HOST[:PORT][/PATH].
+    :param port_beside: the backend's `port` key. It applies if the URL has no port. If both are missing, the scheme's
+        default port applies.
+    :raises ValueError: unless the URL has the form http(s)://HOST[:PORT][/PATH].
     """
     expected = "expected a URL like http://192.168.0.81:8080"
-    if _HAS_CREDENTIALS.match(text.split("://", 1)[-1]):  # before the parser, whose errors would repeat the password
+    if _HAS_CREDENTIALS.match(text.split("://", 1)[-1]):  # test first: urlsplit's errors would show a password
         raise ValueError(f"{expected}, without a user and password")
     try:
         url = urlsplit(text)

@@ -1,7 +1,8 @@
-"""The machines that the sections of elections name: `members: [{name: n1, address: 192.168.0.70}, ...]`.
+"""Extracts the cluster members from an election's section: `members: [{name: n1, address: 192.168.0.70}, ...]`.
 
-The sections belong to their providers, which this module does not know; it looks only for this one shape, because a
-node learns its own name from it and load balancers may use it as backends.
+Each election provider parses its own section, and this module knows no provider. It reads only the names and addresses
+in `members`, because a node finds its own name in that list, and because a load balancer can use the members as
+backends.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ class _Named:
 
 
 def members_of(instance: Instance) -> tuple[tuple[Member, ...], list[Problem]]:
-    """Return the members that the section of an election lists, and their problems.
+    """Return the members that an election's section lists, and the problems of that list.
 
-    Other entries are left out here and are the provider's to refuse: it knows whether the keys are mistyped.
+    An entry without both `name` and `address` is skipped. The provider validates such entries, because only the
+    provider knows which keys are valid.
     """
     listed = instance.section.data.get("members")
     if not isinstance(listed, Sequence) or isinstance(listed, str):
@@ -55,7 +57,7 @@ def members_of(instance: Instance) -> tuple[tuple[Member, ...], list[Problem]]:
                 problems.append(places.problem(message, "members", index, "address"))
         members.append(Member(name=named.name, address=named.address))
     loopback = [member.address.is_loopback for member in members]
-    if any(loopback) and not all(loopback):  # all of them: a trial on one machine
+    if any(loopback) and not all(loopback):  # only loopback addresses are fine: that is a test on one machine
         index = loopback.index(True)
         message = f"{members[index].address} is a loopback address, which the other members cannot reach"
         problems.append(places.problem(message, "members", index, "address"))

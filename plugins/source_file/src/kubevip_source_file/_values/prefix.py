@@ -1,4 +1,4 @@
-"""Reads the prefix length that the address of a virtual IP may have: 192.168.0.75/24."""
+"""Parses the optional prefix length in the address of a virtual IP, such as 24 in 192.168.0.75/24."""
 
 from __future__ import annotations
 
@@ -14,22 +14,26 @@ _NETMASK = re.compile(r"[0-9]+(\.[0-9]+){3}")
 
 
 def split_prefix(data: Mapping[str, object], key: str) -> tuple[Mapping[str, object], str]:
-    """Return `data` with the address at `key` alone, and the text behind its slash, "" if there is none."""
+    """Split the prefix length off `data[key]`.
+
+    Return `data` with the bare address under `key`, and the text after the slash. That text is "" if there is no slash.
+    """
     value = data.get(key)
     if not isinstance(value, str) or "/" not in value:
         return data, ""
     address, _, prefix = value.partition("/")
     try:
         ip_address(address.strip())
-    except ValueError:  # a URL, or anything else that is refused as a whole
+    except ValueError:  # not an IP address, such as a URL; validation later rejects the whole value
         return data, ""
     return {**data, key: address.strip()}, prefix.strip() or "nothing"
 
 
 def prefix_length(address: IPAddress, text: str) -> int | None:
-    """Return the length that `text` says, None for an address that stands for itself alone.
+    """Parse `text` as the prefix length of `address`. Return None if `text` is empty or is a host prefix (32 or 128).
 
-    :raises ValueError: when `text` is no prefix length, or makes the address the subnet's own or its broadcast address.
+    :raises ValueError: if `text` is not a valid prefix length, or if `address` would be the network address or the
+        broadcast address of the subnet.
     """
     if not text:
         return None
@@ -48,7 +52,10 @@ def prefix_length(address: IPAddress, text: str) -> int | None:
 
 
 def prefix_in(variable: str, address: IPAddress) -> str:
-    """Return the prefix length for `address` in a variable of kube-vip: "24", "32,128" (IPv4 and IPv6) or "auto"."""
+    """Return the prefix length that a kube-vip environment variable gives for `address`, or "" for the default.
+
+    :param variable: the variable's value, such as "24", "32,128" (for IPv4 and IPv6) or "auto".
+    """
     parts = [part.strip().removeprefix("/") for part in variable.split(",")]
     said = parts[-1] if address.version == 6 else parts[0]
     is_default = said == "auto" or (address.version == 6 and parts == ["32"])
@@ -56,7 +63,7 @@ def prefix_in(variable: str, address: IPAddress) -> str:
 
 
 def _meant(text: str) -> str:
-    """Name the prefix length that a netmask stands for."""
+    """If `text` is a netmask, return a hint with the equivalent prefix length. Otherwise return ""."""
     if not _NETMASK.fullmatch(text):
         return ""
     try:
