@@ -57,15 +57,22 @@ def find_bad_numbers(**numbers: tuple[int, int, int]) -> list[str]:
 
 @frozen(kw_only=True)
 class BackendLimit:
-    """How many clients one backend serves at a time, and how many more may wait: `backendLimit: {connections: 100}`."""
+    """A backend limit protects each backend from overload, and makes further clients wait in a queue.
+
+    An example is `backendLimit: {connections: 100}`. The proxy `tcp` counts connections, and the proxy `http` counts
+    requests. A request that the proxy `http` turns away gets the status 503.
+    """
 
     connections: int
-    """The maximum number of concurrent connections (in HTTP: requests) of one backend. It is divided among the workers;
-    each worker gets at least one."""
+    """The maximum number of connections (in HTTP: requests) that one backend serves at a time, from 1 to 1000000. The
+    proxy's workers share this number, and each worker gets at least one.
+    """
     waiting: int = 1000
-    """How many more clients may queue until a backend has room. Clients beyond that are rejected immediately."""
+    """How many further clients may wait in the queue until a backend has room, from 0 to 1000000. When the queue is
+    full, new clients are turned away at once.
+    """
     timeout: Duration = field(default=Duration(5.0))
-    """How long a client waits before it is turned away."""
+    """How long a client may wait in the queue for a backend before the proxy turns the client away."""
 
     def __attrs_post_init__(self) -> None:
         problems = find_bad_numbers(connections=(self.connections, 1, 1_000_000), waiting=(self.waiting, 0, 1_000_000))
@@ -87,36 +94,52 @@ class RelayOptions:
     """The options of a load balancer that the proxies tcp and http have in common."""
 
     connect_timeout: Duration = field(default=Duration(1.0))
-    """How long a backend may take to accept before the next one is tried. A lost first packet costs a second."""
+    """How long a backend may take to accept a connection before the proxy tries the next backend. For an `https://`
+    backend of the proxy `http`, this includes the TLS handshake. If the first packet of a connection is lost, the
+    kernel needs one second to send it again.
+    """
     tries: int = 3
-    """Backends that are tried for one client, each at most once, before it is reset."""
+    """How many backends the proxy tries for one client, from 1 to 16. It tries each backend at most once. If none
+    accepts the connection, the proxy resets the client's connection.
+    """
     idle_timeout: Duration = field(default=Duration(3600.0))
-    """How long a connection may be silent in both directions before it is reset."""
+    """How long a connection may carry no data in either direction before the proxy resets it."""
     keepalive: Duration = field(default=Duration(30.0))
-    """The idle time, in whole seconds, after which the kernel sends TCP keepalive probes. A peer that does not answer
-    is dropped after the same time again. This also keeps the connection alive in firewalls."""
+    """How long a connection may be idle before the kernel sends TCP keepalive probes, in whole seconds. If the other
+    side does not answer for the same time again, the connection is dropped. The probes also keep firewalls from
+    forgetting an idle connection.
+    """
     max_connections: int = 10_000
-    """Connections that a listener relays at a time; further clients wait in its queue until one ends. Each takes two
-    file descriptors."""
+    """The maximum number of client connections that one listener serves at a time, from 1 to 1000000. Further clients
+    wait in the listen queue until a connection ends. Each connection uses two file descriptors.
+    """
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """How a backend is chosen: by weighted round robin, or by the fewest clients relative to its weight.
-
-    Least connections suits connections of very different lengths. Each worker counts only its own clients.
+    """How the proxy chooses a backend. `roundRobin` uses the backends in turn, according to their weights.
+    `leastConnections` chooses the backend with the fewest connections (in HTTP: requests) relative to its weight, which
+    suits connections of very different lengths. Each worker counts only its own connections.
     """
     backups: Literal["all", "first"] = "all"
-    """Whether all backups share the clients while no other backend is up, or only the first one that is up."""
+    """Which backup backends get the clients while all other backends are down. With `all`, the backups share the
+    clients. With `first`, only the first backup that is up gets them.
+    """
     backend_limit: BackendLimit | None = None
-    """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; default: no
-    limit."""
+    """Limits how many connections (in HTTP: requests) each backend gets at a time, and makes further clients wait. By
+    default there is no limit.
+    """
     slow_start: Duration = field(default=Duration(0.0))
     """The time in which a new or recovered backend ramps up from a tenth of its weight to its full weight. Use it for
-    backends that need to warm up. Clients with a sticky session keep their backend."""
+    backends that need to warm up. Clients with a sticky session keep their backend. `0s` turns slow start off.
+    """
     client_affinity: bool = False
-    """Sticky sessions: whether all connections (in HTTP: requests) from one client address go to the same backend while
-    it is up. All workers and nodes choose the same backend. Clients behind one NAT address share a backend."""
+    """If true, the proxy uses sticky sessions by client address. All connections (in HTTP: requests) from one address
+    go to the same backend, as long as that backend is up and has room. All workers and all nodes choose the same
+    backend. Clients behind one NAT address share a backend.
+    """
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks of proxies whose connections begin with the address of their client (PROXY protocol, version 1 or 2).
-    A connection from there without that header is ended."""
+    """The networks of proxies in front of kubevip that use the PROXY protocol. A connection from these networks must
+    begin with a PROXY header of version 1 or 2, or else kubevip closes it. kubevip treats the address in that header as
+    the client's address.
+    """
 
     def __attrs_post_init__(self) -> None:
         if problems := self.find_problems():
@@ -152,12 +175,16 @@ class RelayOptions:
 
 @frozen(kw_only=True)
 class Certificate:
-    """A certificate and its key, as PEM files. Changed files are reloaded within seconds."""
+    """A server certificate and its private key, as PEM files.
+
+    kubevip reads a changed file again within seconds, so a renewal needs no reload.
+    """
 
     cert_file: ServerCertificateFile
-    """The certificate, followed by its intermediate certificates."""
+    """The PEM file with the certificate, followed by its intermediate certificates."""
     key_file: Path | None = None
-    """The key, not encrypted; default: it is in `certFile`, too."""
+    """The PEM file with the private key, which must not be encrypted. By default kubevip reads the key from `certFile`.
+    """
 
     @property
     def files(self) -> tuple[str, str]:
@@ -167,18 +194,24 @@ class Certificate:
 
 @frozen(kw_only=True)
 class FrontTls:
-    """The TLS settings for clients."""
+    """These settings make the load balancer terminate TLS for its clients."""
 
     certificates: tuple[Certificate, ...]
-    """The server certificates: a client gets the one that contains the name that it asks for (SNI), else the first."""
+    """The server certificates, at least one. A client gets the certificate that contains the server name that it asks
+    for (SNI). If none contains that name, the client gets the first certificate.
+    """
     client_ca_file: CaFile | None = None
-    """A PEM file of CAs. If set, clients have to present a certificate that one of them signed."""
+    """Turns on client certificates (mutual TLS). It names a PEM file with the CAs that may sign them. By default the
+    load balancer asks for no client certificate.
+    """
     client_certificate: Literal["required", "optional"] = "required"
-    """With `clientCaFile`: whether a client without a certificate is turned away."""
+    """With `clientCaFile`: whether every client must present a certificate. With `required`, a client without a
+    certificate is turned away. With `optional`, such a client is served.
+    """
     least_version: Literal["1.2", "1.3"] = field(
         default="1.2", metadata={"key": "minVersion", "old_key": "leastVersion"}
     )
-    """The oldest version of TLS that clients may speak."""
+    """The oldest TLS version that clients may use. Write it in quotes, as in `"1.3"`."""
 
     def __attrs_post_init__(self) -> None:
         if not self.certificates:
@@ -187,17 +220,28 @@ class FrontTls:
 
 @frozen(kw_only=True)
 class WorkerTls(FrontTls):
-    """The TLS settings for clients, with the keys that only the proxies tcp and http have."""
+    """These settings make the load balancer terminate TLS for its clients.
+
+    Set `certificates`, `certificateDirectory` or both. One server name may have both an RSA and an ECDSA certificate,
+    and the ciphers that the client offers then decide between them. `kubevip check` warns about a certificate that no
+    client can get.
+    """
 
     certificates: tuple[Certificate, ...] = ()
-    """The server certificates: a client gets the one that contains the name that it asks for (SNI), else the first."""
+    """The server certificates. A client gets the certificate that contains the server name that it asks for (SNI). If
+    none contains that name, the client gets the first certificate.
+    """
     certificate_folder: ServerCertificateFile | None = field(
         default=None, metadata={"key": "certificateDirectory", "old_key": "certificateFolder"}
     )
-    """A directory of further certificates: its files `*.pem` and `*.crt`, in the order of their names. A key is in the
-    certificate's file, or beside it: `shop.crt.key` or `shop.key` for `shop.crt`."""
+    """A directory with further server certificates. kubevip uses its files `*.pem` and `*.crt` in the order of their
+    names, after those in `certificates`. The private key for `shop.crt` may be in the same file, in `shop.crt.key` or
+    in `shop.key`.
+    """
     ciphers: str | None = None
-    """The TLS 1.2 ciphers, in OpenSSL's list format. Default: Python's ciphers, which all have forward secrecy."""
+    """The ciphers that clients may use with TLS 1.2, as an OpenSSL cipher list. The default is the list of Python's
+    `ssl` module, in which all ciphers have forward secrecy.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.certificate_folder is None:
@@ -217,19 +261,24 @@ class WorkerTls(FrontTls):
 
 @frozen(kw_only=True)
 class BackendTls:
-    """The TLS settings for backends of `https://`."""
+    """These settings apply to the TLS connections from the proxy to backends whose URL begins with `https://`."""
 
     ca_file: CaFile | None = None
-    """A PEM file of the CAs that may sign a backend's certificate. Default: the CAs that this machine trusts."""
+    """A PEM file with the CAs that may sign the certificates of the backends. The default is the CAs that this machine
+    trusts.
+    """
     verify: bool = True
-    """Whether a backend has to show a certificate that can be verified. With `false` an attacker on the way can read
-    and change the traffic."""
+    """If false, the proxy accepts any certificate from a backend. Anybody on the network path can then read and change
+    the traffic. `verify: false` cannot be combined with `caFile`.
+    """
     server_name: str | None = None
-    """The name to verify in the certificates of all backends. Default: the host in each backend's URL."""
+    """The name that the certificates of all backends must contain. The default is the host in each backend's URL."""
     cert_file: ClientCertificateFile | None = None
-    """The certificate (PEM) that backends are shown, if they ask for one."""
+    """A PEM file with the client certificate that the proxy presents to backends that ask for one. By default it
+    presents none.
+    """
     key_file: Path | None = None
-    """The certificate's key; default: it is in `certFile`, too."""
+    """The PEM file with the private key of the client certificate. By default kubevip reads the key from `certFile`."""
 
     def __attrs_post_init__(self) -> None:
         if self.ca_file is not None and not self.verify:

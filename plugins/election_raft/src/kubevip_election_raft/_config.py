@@ -47,17 +47,20 @@ def _check_max_voters(_: object, __: object, value: int) -> None:
 
 @frozen(kw_only=True)
 class MemberConfig:
-    """A machine that votes."""
+    """A member is a machine that votes in the raft cluster."""
 
     name: MemberName = field(validator=_check_name)
-    """The value of `host.node_name` on that machine; unique."""
+    """The node name of the machine, which is normally its host name. It must be unique."""
     address: IPAddress
-    """Where it listens for the others and where its own connections come from; an address of its own, never a VIP."""
+    """The machine's own IP address, on which it listens for the other members and from which it connects to them. Never
+    use a virtual IP. The addresses of the members must be all IPv4 or all IPv6.
+    """
     port: Port | None = None
-    """TCP port; default: the election's `port`."""
+    """The TCP port on which this member listens. The default is the election's `port`."""
     witness: bool = False
-    """Votes, so that two machines and a witness survive the loss of one; holds nothing, and leads only
-    when nobody else does."""
+    """If true, the member votes but never holds a virtual IP. Two machines and a witness keep their quorum when any one
+    of the three fails. A witness becomes the raft leader only if no other member does.
+    """
 
 
 class Profile(enum.Enum):
@@ -70,12 +73,15 @@ class Profile(enum.Enum):
 
 @frozen(kw_only=True)
 class TimingConfig:
-    """A heartbeat and a promise that the operator chose."""
+    """A heartbeat interval and a promise time of your own, instead of one of the presets."""
 
     heartbeat: Duration
-    """The interval between the leader's heartbeats; at least 5 ms."""
+    """The time between two heartbeats of the raft leader, at least `5ms`."""
     promise: Duration
-    """The length of a voter's promise; at least 3 heartbeats, at most 60 s. A lost node is replaced after this time."""
+    """How long the members wait before they replace a holder that has stopped responding. It must be at least three
+    times `heartbeat`, and at most `60s`. A shorter time gives faster failovers, but tolerates less delay on the network
+    and on the nodes.
+    """
 
     def __attrs_post_init__(self) -> None:
         self.timing  # noqa: B018  raises if the two values do not fit
@@ -91,42 +97,74 @@ _TIMINGS = {Profile.DEFAULT: DEFAULT, Profile.FAST: FAST, Profile.RELAXED: RELAX
 
 @frozen(kw_only=True)
 class RaftConfig:
-    """A raft cluster: the machines that elect the holders. It is the same on all of them, except for `standFirst`."""
+    """With the election `raft`, the nodes elect the holders among themselves, and need no external service.
+
+    A node holds a virtual IP only while a quorum, a majority of the voting members, supports it. This prevents a split
+    brain.
+
+    Say in one of three ways who belongs to the cluster: list the `members`, let the machines `join` at a virtual IP, or
+    name a `groupFile`. The section is the same on all machines, except for `first`, `address` and `standFirst`.
+    """
 
     members: tuple[MemberConfig, ...] = ()
-    """The voters, 1 or at least 3; an odd number is best. This machine is the entry with its node name."""
+    """The machines that vote, with the same list on all of them. A machine finds its own entry by its node name. List
+    one member, or three or more; an odd number is best. Two members are refused, because neither has a quorum without
+    the other. For two machines, add a `witness` or use the election `vrrp`. This key is required unless you set `join`
+    or `groupFile`.
+    """
     join: IPAddress | None = None
-    """Instead of `members`: a virtual IP of the cluster. This machine asks there to be a member, and waits until its
-    holder answers. It never bootstraps a cluster, unless it is the `first`."""
+    """A virtual IP of the cluster, instead of a list of `members`. This machine asks the holder of that address to
+    admit it as a member, and waits until the holder answers. It never starts a new cluster unless you set `first`.
+    `join` cannot be combined with `insecure`.
+    """
     first: bool = False
-    """With `join`: bootstrap the cluster if this machine has no state and no member answers. Set on one machine."""
+    """With `join`: if true, this machine starts a new cluster when it has no saved raft state and no member answers at
+    the `join` address. Set it on one machine only.
+    """
     address: IPAddress | None = None
-    """With `join`: where this machine listens for the others; default: its address in the subnet of `join`."""
+    """With `join`: the address on which this machine listens for the other members. The default is the machine's own
+    address in the subnet of the `join` address.
+    """
     ca_key: Path | None = field(default=None, validator=_check_path)
-    """With `join`: a secret private key that all machines of the cluster have; on a Kubernetes control plane,
-    /etc/kubernetes/pki/ca.key. Each machine derives its certificate from this key, so `pki` is not needed."""
+    """With `join`: the absolute path of a private key (PEM) that all machines of the cluster share, and that nobody
+    else has. Each machine derives its own certificate from this key, so it needs no files in `pki`. On a Kubernetes
+    control plane you can use `/etc/kubernetes/pki/ca.key`. This needs the extra `keys`.
+    """
     group_file: Path | None = field(default=None, validator=_check_path)
-    """Instead of `members` and `join`: a file in which another program lists the nodes and names the shared key.
-    In a Kubernetes cluster the agent `k8s-group` writes it."""
+    """The absolute path of a file in which another program lists the nodes and names their shared key. Use it instead
+    of `members` and `join`. In a Kubernetes cluster, the agent `k8s-group` writes this file. It cannot be combined with
+    `insecure` or `pki`.
+    """
     max_voters: int = field(default=5, validator=_check_max_voters, metadata={"old_key": "mostVoters"})
-    """With `join` or `groupFile`: the maximum number of voters, an odd number. Non-voters hold addresses, too.
-
-    Three voters tolerate the loss of one, and five the loss of two. The leader's value applies.
+    """With `join` or `groupFile`: the maximum number of voting members, an odd number from 1 to 9. Further machines
+    become non-voting members, which can hold virtual IPs too. Three voters tolerate the loss of one, and five tolerate
+    the loss of two. If the machines have different values, the raft leader's value applies.
     """
     cluster: str = field(default="default", validator=_check_cluster)
-    """Name of the cluster; frames and state of a cluster of another name are refused."""
+    """The name of the raft cluster. A member refuses messages and saved state that carry another name. If the election
+    lists `members` and the file has a top-level `cluster`, that name is the default instead.
+    """
     port: Port = DEFAULT_PORT
-    """TCP port of members that name none."""
+    """The TCP port on which the members listen, unless a member has its own `port`."""
     timing: Profile | TimingConfig = Profile.DEFAULT
-    """default: heartbeat 50 ms, promise 180 ms. fast: 10, 45 ms; needs SCHED_FIFO. relaxed: 250, 1,200 ms, for Wi-Fi
-    and SD cards. Or {heartbeat: 50ms, promise: 180ms}."""
+    """How quickly a failed holder is replaced. `default` sends a heartbeat every 50 ms and replaces a holder after 180
+    ms, which suits a wired network. `fast` uses 10 ms and 45 ms, and is refused unless kubevip may use real-time
+    scheduling and the kernel tick is 4 ms or less. `relaxed` uses 250 ms and 1,200 ms, for Wi-Fi and SD cards. You can
+    also give both times yourself, as in `{heartbeat: 50ms, promise: 180ms}`.
+    """
     pki: Path | None = field(default=None, validator=_check_path)
-    """The directory with this machine's ca.crt, tls.crt and tls.key; default: /etc/kubevip/pki. Members use TLS 1.3,
-    and accept only certificates that a CA in ca.crt has signed. `kubevip raft keys` creates the files."""
+    """The absolute path of the directory with this machine's `ca.crt`, `tls.crt` and `tls.key`. The default is
+    `/etc/kubevip/pki`. Members connect with TLS 1.3, and accept only certificates that a CA in `ca.crt` has signed.
+    `kubevip raft keys` creates the files.
+    """
     insecure: bool = False
-    """Use plain TCP, without TLS: anybody who reaches the port from a member's address can vote."""
+    """If true, the members use plain TCP and need no certificates. Anybody who can connect to the raft port from a
+    member's IP address can then vote. The option `--insecure` has the same effect. It cannot be combined with `pki`.
+    """
     stand_first: bool = False
-    """Run for leader before the other members when the cluster starts. An existing leader is not affected."""
+    """If true, this member runs for leader before the other members when the cluster starts. It does not replace an
+    existing leader. In the original format this key is called `startAsLeader`.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.insecure and self.pki is not None:

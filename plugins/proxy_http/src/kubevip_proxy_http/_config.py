@@ -39,10 +39,15 @@ _OWN_ERRORS = (400, 403, 404, 408, 414, 431, 501, 502, 503, 504, 505)
 
 @frozen(kw_only=True)
 class HttpConfig:
-    """An instance of the HTTP proxy."""
+    """The proxy `http` balances HTTP/1.1 requests, and can terminate TLS and route by host and path.
+
+    It serves the load balancers of `type: http`, unless they name another `proxy`.
+    """
 
     workers: int | Literal["auto"] = 1
-    """Processes that relay; `auto` is one per CPU. Each takes about 15 MB of memory."""
+    """The number of worker processes that carry the traffic, from 1 to 256. `auto` starts one for each CPU. Each worker
+    uses about 15 MB of memory.
+    """
 
     def __attrs_post_init__(self) -> None:
         check_workers(self.workers)
@@ -50,16 +55,21 @@ class HttpConfig:
 
 @frozen(kw_only=True)
 class ErrorPage:
-    """The body of one of the proxy's own errors."""
+    """An error page replaces the line of text with which the proxy reports one of its own errors.
+
+    Set either `file` or `text`. Error responses that come from a backend are not changed.
+    """
 
     status: int
-    """The status of that error."""
+    """The status of the error that gets this page: 400, 403, 404, 408, 414, 431, 501, 502, 503, 504 or 505. Each status
+    can have only one page.
+    """
     file: Path | None = None
-    """The file that has the body; it is read again when it changes."""
+    """A file that contains the body of the page. kubevip reads the file again when it changes."""
     text: str | None = None
-    """The body itself."""
+    """The body of the page, at most 64 KiB. Use it instead of `file`."""
     content_type: str = "text/html; charset=utf-8"
-    """The body's type."""
+    """The `Content-Type` header of the page."""
 
     def __attrs_post_init__(self) -> None:
         if (self.file is None) == (self.text is None):
@@ -71,74 +81,108 @@ class ErrorPage:
 
 @frozen(kw_only=True)
 class AccessLog:
-    """The access log: a line for each request."""
+    """The access log gets one line for each request, including the requests that the proxy refuses."""
 
     file: OutputFile
-    """The file that lines are appended to. It may be moved away at any time; a new one is made within a second.
-    `/dev/stdout` and `/dev/stderr` are those of the daemon."""
+    """The file to which the proxy appends the lines. You can move the file away at any time to rotate it, because the
+    proxy creates a new one within a second. `/dev/stdout` and `/dev/stderr` stand for the output of the daemon. Under
+    the systemd unit, use a file in `/var/log/kubevip`.
+    """
     format: Literal["combined", "json"] = "combined"
-    """The format of Apache and nginx, or a JSON object a line."""
+    """The format of the lines. `combined` is the format that Apache and nginx use. `json` writes one JSON object on
+    each line.
+    """
 
 
 @frozen(kw_only=True)
 class HttpOptions(RelayOptions):
-    """One load balancer's options for relaying its requests."""
+    """These options apply to one load balancer that uses the proxy `http`.
+
+    Write them under the load balancer's key `http`.
+    """
 
     tries: int = 3
-    """The number of backends that are tried for one request, each at most once, before the client gets a 502. A request
-    that a backend may have started to process is retried only if that is safe: GET, HEAD, OPTIONS, PUT and DELETE
-    without a body."""
+    """How many backends the proxy tries for one request, from 1 to 16. It tries each backend at most once. If all tries
+    fail, the client gets the status 502. A request that a backend may already have received is retried only if its
+    method is idempotent, and its whole body arrived together with its headers.
+    """
     header_timeout: Duration = field(default=Duration(10.0))
-    """How long the header of a request may take from its first byte to its last; then the client gets a 408."""
+    """How long a client may take to send the headers of a request, counted from their first byte. A slower client gets
+    the status 408.
+    """
     request_timeout: Duration = field(default=Duration(60.0))
-    """How long a client may be silent: between two requests, after which the connection is closed, and within the body
-    of one, after which it gets a 408."""
+    """How long a client may pause while it sends the body of a request. After a longer pause the client gets the status
+    408. This is also the default for `keepAliveTimeout`.
+    """
     response_timeout: Duration = field(default=Duration(60.0))
-    """How long a backend may take to begin its response; then the client gets a 504."""
+    """How long a backend may take to begin its response. If it takes longer, the client gets the status 504."""
     idle_timeout: Duration = field(default=Duration(3600.0))
-    """How long a response, or a connection that changed to another protocol (WebSocket, `kubectl exec`), may be silent
-    before it is reset."""
+    """How long a response may carry no data before the proxy resets the connection. The same limit applies to a
+    connection that has switched to another protocol, such as a WebSocket or `kubectl exec`.
+    """
     max_header_bytes: int = 32_768
-    """The most bytes in the first line and the headers of a request, or of a response. Responses may always have
-    32 KiB."""
+    """The maximum size of the URL and the headers of a request together, from 1024 to 1048576 bytes. A larger request
+    gets the status 414 or 431. A request may also have at most 128 headers. The headers of a response may have this
+    size or 32 KiB, whichever is more; for a larger response the client gets the status 502.
+    """
     keep_alive_timeout: Duration | None = None
-    """How long a client may be silent between two requests; 0: its connection ends with each response. Default:
-    `requestTimeout`."""
+    """How long the proxy keeps a client's connection open between two requests. With `0s`, it closes the connection
+    after each response. The default is `requestTimeout`.
+    """
     reuse_connections: bool = True
-    """Whether a connection to a backend is kept for further requests. With `false` it ends with its response."""
+    """If true, the proxy keeps a connection to a backend open for further requests. If false, it sends each request
+    with `Connection: close`, and closes the connection after the response.
+    """
     cookie_affinity: str | None = None
-    """The name of a cookie for sticky sessions, which also works behind NAT. Its value reveals nothing about the
-    backend."""
+    """Turns on sticky sessions by cookie, and gives the cookie's name: 1 to 64 letters, digits, `_` or `-`. The cookie
+    keeps a client on its backend, even after that backend has been drained. Unlike `clientAffinity`, it tells apart
+    clients behind one NAT address. Its value reveals nothing about the backend. By default the proxy sets no cookie.
+    """
     routes: tuple[Route, ...] = ()
-    """Which backends serve a host, or a path and the paths below it: one of the routes that fit. Other requests go
-    to the backends that no route names."""
+    """Rules that send requests to different backends, or treat them differently, according to their host, path or other
+    properties. A request that matches no route goes to the backends that no route names.
+    """
     route_order: Literal["specific", "written"] = "specific"
-    """Which route serves a request that matches several: the most specific route, or the first."""
+    """Which route serves a request that matches several routes. With `specific`, the route with the most specific host
+    wins, and among those the route with the longest path. With `written`, the first matching route in the list wins.
+    """
     error_pages: tuple[ErrorPage, ...] = ()
-    """Bodies for the proxy's own errors."""
+    """Pages of your own for the errors that the proxy itself reports, such as 503."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are served; others get a 403. Default: all clients. Behind a proxy of `trustedProxies` or
-    `proxyProtocolFrom` the client is the one that this proxy names."""
+    """The networks whose clients may send requests, such as `[192.168.0.0/24]`. All other clients get the status 403.
+    By default every client is served. Behind a proxy in `trustedProxies` or `proxyProtocolFrom`, kubevip tests the
+    client address that this proxy reports.
+    """
     redirect_to_https: bool = False
-    """Whether requests that did not come by HTTPS are redirected to it: GET and HEAD by a 301, others by a 308."""
+    """If true, the proxy redirects every request that did not arrive by HTTPS to the same URL with `https://`. GET and
+    HEAD requests get the status 301, and other requests get 308. A load balancer that only redirects needs no backends.
+    """
     https_port: int = 443
-    """The port that requests are redirected to."""
+    """The port in the URLs to which `redirectToHttps` redirects."""
     request_headers: RequestHeaders = field(factory=RequestHeaders)
-    """Headers to set and remove in each request, after the proxy has added its own."""
+    """Changes to the headers of every request. They are applied after the proxy has added its own headers, such as
+    `X-Forwarded-For`.
+    """
     response_headers: Headers = field(factory=Headers)
-    """Headers to set and remove in each response, including the proxy's own responses."""
+    """Changes to the headers of every response, including the responses that the proxy makes itself."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted and appended to. For other clients
-    these headers are replaced."""
+    """The networks of proxies in front of kubevip whose forwarding headers are kept and appended to. These headers are
+    `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. kubevip replaces
+    them in requests from all other clients. It takes the last address in `X-Forwarded-For` that is not a trusted proxy
+    as the client's address.
+    """
     request_id: bool = False
-    """Whether each request gets an `X-Request-Id`, for the backend, the client and the access log. One that a trusted
-    proxy gave is kept."""
+    """If true, each request gets a header `X-Request-Id`. The same ID goes to the backend, to the client and into the
+    access log. An ID that a proxy in `trustedProxies` has set is kept.
+    """
     access_log: AccessLog | None = None
-    """The access log; default: none is written."""
+    """Turns on the access log, which has one line for each request. By default no access log is written."""
     tls: FrontTls | None = None
-    """The TLS settings for clients; default: without TLS."""
+    """Makes the load balancer terminate TLS, so that clients use HTTPS. By default clients use plain HTTP."""
     backend_tls: BackendTls = field(factory=BackendTls)
-    """The TLS settings for backends of `https://`."""
+    """The TLS settings for connections to backends whose URL begins with `https://`. If a backend's certificate cannot
+    be verified, clients get the status 502, and `kubevip status` shows the reason.
+    """
 
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""

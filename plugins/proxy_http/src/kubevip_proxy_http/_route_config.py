@@ -22,14 +22,20 @@ _FRAMING = ("connection", "content-length", "keep-alive", "te", "transfer-encodi
 
 @frozen(kw_only=True)
 class Headers:
-    """Changes to the header fields of each request, or of each response."""
+    """These keys change HTTP headers as they pass through the proxy.
+
+    Values are plain text, without variables. You cannot change the headers that the proxy writes for each connection:
+    `Connection`, `Content-Length`, `Keep-Alive`, `TE`, `Transfer-Encoding` and `Upgrade`.
+    """
 
     set: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
-    """Headers by name. Each replaces all headers of that name."""
+    """Headers to set, as a mapping from name to value such as `{X-Frame-Options: DENY}`. Each replaces all existing
+    headers of that name.
+    """
     remove: tuple[str, ...] = ()
-    """Names of headers to remove."""
+    """The names of headers to remove."""
     add: Mapping[str, Secret | int] = field(factory=dict[str, str | int], repr=False)
-    """Headers by name. Each is added to the existing headers of that name."""
+    """Headers to add, as a mapping from name to value. Existing headers of the same name stay."""
 
     def __attrs_post_init__(self) -> None:
         problems: list[str] = []
@@ -51,10 +57,15 @@ class Headers:
 
 @frozen(kw_only=True)
 class RequestHeaders(Headers):
-    """Changes to the headers of each request."""
+    """These keys change the headers of a request before the proxy sends it to a backend.
+
+    Values are plain text, without variables. You can set `Host`, but not add or remove it. You cannot change the
+    headers that the proxy writes for each connection: `Connection`, `Content-Length`, `Keep-Alive`, `TE`,
+    `Transfer-Encoding` and `Upgrade`.
+    """
 
     client_address: tuple[str, ...] = ()
-    """Names of headers that are set to the client's address, such as `X-Real-IP`."""
+    """The names of headers that the proxy sets to the client's IP address, such as `[X-Real-IP]`."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
@@ -63,28 +74,44 @@ class RequestHeaders(Headers):
 
 @frozen(kw_only=True)
 class Condition:
-    """A test of one part of a request: `{of: path, ends: [.css, .js]}`. It passes if any of its texts matches."""
+    """A condition tests one part of a request, as in `{of: path, ends: [.css, .js]}`.
+
+    The key `of` chooses the part. Exactly one of the keys `is`, `begins`, `ends`, `contains`, `hasLabels` and `matches`
+    lists the values to compare it with. The condition holds if any of these values matches.
+    """
 
     of: Literal["host", "path", "query", "method", "field", "source"]
-    """The part: the `Host` with its port, the path, the query, the method, a header field, or the client's address."""
+    """The part of the request to test. `host` is the `Host` header, including its port. `path`, `query` and `method`
+    are those of the request line. `field` is the header that the key `field` names. `source` is the client's IP
+    address.
+    """
     field_name: str = field(default="", metadata={"key": "field"})
-    """With `of: field`: the field's name. Each of its values between commas is tested, on each of its lines."""
+    """With `of: field`: the name of the header to test, such as `User-Agent`. If the header has several lines or
+    comma-separated values, the condition tests each value separately.
+    """
     equals: tuple[str, ...] = field(default=(), metadata={"key": "is"})
-    """Texts that the whole part may be; of `source`, networks."""
+    """The condition holds if the tested part equals one of these values. With `of: source`, list IP addresses and
+    networks here.
+    """
     begins: tuple[str, ...] = ()
-    """Texts that it may begin with."""
+    """The condition holds if the tested part begins with one of these values."""
     ends: tuple[str, ...] = ()
-    """Texts that it may end with."""
+    """The condition holds if the tested part ends with one of these values."""
     contains: tuple[str, ...] = ()
-    """Texts that may be anywhere in it."""
+    """The condition holds if the tested part contains one of these values."""
     has_labels: tuple[str, ...] = ()
-    """Texts that may be anywhere in it between `.`, `:`, `/`, `?` and its ends."""
+    """The condition holds if the tested part contains one of these values as whole labels. On each side of the value
+    there must be a `.`, `:`, `/` or `?`, or the end of the part. For example, `shop.org` matches `www.shop.org:80`, but
+    not `myshop.org`.
+    """
     matches: tuple[str, ...] = ()
-    """Regular expressions that may match anywhere in it."""
+    """The condition holds if one of these regular expressions matches anywhere in the tested part. They use Python's
+    syntax, as in `^/v[0-9]+/`.
+    """
     ignore_case: bool = False
-    """Whether the upper and lower case of ASCII count as the same."""
+    """If true, the comparison treats upper-case and lower-case ASCII letters as the same."""
     negate: bool = False
-    """Whether the condition holds if none of its texts fits."""
+    """If true, the result is reversed: the condition holds only if none of its values matches."""
 
     def __attrs_post_init__(self) -> None:
         if len(self.tests) != 1:
@@ -113,12 +140,17 @@ class Condition:
 
 @frozen(kw_only=True)
 class Rewrite:
-    r"""A change of the path that backends get: `{pattern: "^/v1/(.*)", to: '/api/\1'}`. The query stays."""
+    r"""A rewrite changes the path that the backend gets, as in `{pattern: "^/v1/(.*)", to: '/api/\1'}`.
+
+    The query of the request stays unchanged.
+    """
 
     pattern: str
-    """A regular expression that is searched in the path. A path without a match stays as it is."""
+    """A regular expression, in Python's syntax, that is searched for in the path. A path that does not match stays
+    unchanged.
+    """
     to: str
-    """The whole new path. A backslash and a digit 1-9 stand for that group of the match."""
+    r"""The whole new path, without a query. `\1` to `\9` stand for the groups that `pattern` has captured."""
 
     def __attrs_post_init__(self) -> None:
         groups = _count_groups(self.pattern)
@@ -138,20 +170,23 @@ def check_content(text: str, content_type: str) -> None:
 
 @frozen(kw_only=True)
 class Answer:
-    """The proxy's own answer to the requests of a route: a refusal, a redirect, or a page."""
+    """An answer is a response that the proxy gives itself: a refusal, a redirect or a fixed page.
+
+    No backend gets the requests of a route that has an answer.
+    """
 
     status: int
-    """The status, 200-599."""
+    """The HTTP status of the response, from 200 to 599."""
     text: str = ""
-    """The body."""
+    """The body of the response, at most 64 KiB. A response with the status 204 or 304 cannot have a body."""
     content_type: str = "text/plain; charset=utf-8"
-    """The body's type."""
+    """The `Content-Type` header of the response."""
     location: str | None = None
-    """The `Location` of a redirect."""
+    """The URL or the path to which a redirect leads. The proxy sends it in the header `Location`."""
     keep_path: bool = False
-    """Whether the request's path and query follow `location`."""
+    """If true, the proxy appends the path and the query of the request to `location`."""
     scheme: Literal["http", "https"] | None = None
-    """In place of `location`: redirect to the request's own host, path and query by this scheme."""
+    """Redirects to the request's own host, path and query, but with this scheme. Use it instead of `location`."""
 
     def __attrs_post_init__(self) -> None:
         check_content(self.text, self.content_type)
@@ -167,54 +202,96 @@ class Answer:
 
 @frozen(kw_only=True)
 class Route:
-    """Requests that go to only some of the backends, or that have their own options.
+    """A route selects requests, and sends them to particular backends or gives them their own options.
 
-    A key that the load balancer also has defaults to the load balancer's value.
+    A request matches the route if it matches `host`, `path` and all conditions in `when`. The route needs at least one
+    further key that says what happens to these requests.
     """
 
     name: str = ""
-    """The route's name in the status and in metrics; default: its host and path. Routes may share a name."""
+    """The name of the route in the status and in metrics, up to 200 characters. Several routes may have the same name.
+    The default is the route's host and path.
+    """
     host: ServedName = ""
-    """The host of the requests, or `*.example.org` for all hosts below it; default: any."""
+    """The host name that a request must have, without a port. `*.example.org` matches all hosts below `example.org`. By
+    default any host matches.
+    """
     path: str = "/"
-    """The path of the requests, including all paths below it."""
+    """The path that a request must have. All paths below it match too, so `/api` also matches `/api/users`. The path
+    cannot contain wildcards; for a pattern, use `when`.
+    """
     when: tuple[Condition, ...] = ()
-    """Further conditions, which all have to hold; they need `routeOrder: written`."""
+    """Further conditions that a request must meet, all of them. They need `routeOrder: written`."""
     backends: tuple[str, ...] = ()
-    """The backends of this load balancer that serve these requests, as `HOST:PORT`; default: the backends that no
-    route names."""
+    """The backends that serve the route's requests, each as `HOST:PORT`. List such a backend in the load balancer's own
+    `backends` only if it needs a `weight`, a `url` or another key. By default the requests go to the backends that no
+    route names.
+    """
     answer: Answer | None = None
-    """The proxy's own answer, instead of a backend's."""
+    """Makes the proxy answer the route's requests itself, for example with a redirect. It cannot be combined with
+    `backends`, `replacePrefix` or `rewritePath`.
+    """
     replace_prefix: str | None = None
-    """The path that backends get instead of `path`; `/` strips it. It is changed back in `Location`."""
+    """The prefix that replaces the route's `path` before the backend gets the request. `/` strips the route's path. The
+    proxy reverses the change in a `Location` header for the same host, but not in cookies. By default the path stays
+    unchanged.
+    """
     rewrite_path: tuple[Rewrite, ...] = ()
-    """Changes of the path by regular expressions, one after the other. They are not changed back in `Location`."""
+    """Changes the path by regular expressions before the backend gets the request. Each entry works on the result of
+    the previous entry. The proxy does not reverse these changes in `Location` headers. It cannot be combined with
+    `replacePrefix`.
+    """
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients may send requests that match this route, whichever route serves them. Others get a 403."""
+    """The networks whose clients may send requests that match this route. Other clients get the status 403, even if
+    another route would serve the request. By default every client may send them.
+    """
     redirect_to_https: bool | None = None
-    """Whether these requests are redirected to HTTPS."""
+    """Whether the route's requests are redirected to HTTPS. Set it to false to exempt a path such as
+    `/.well-known/acme-challenge`. The default is the load balancer's `redirectToHttps`.
+    """
     request_headers: RequestHeaders | None = None
-    """Changes to each request, after those of the load balancer."""
+    """Changes to the headers of the route's requests. They are applied after the load balancer's own `requestHeaders`.
+    """
     response_headers: Headers | None = None
-    """Changes to each response, before those of the load balancer."""
+    """Changes to the headers of the route's responses. They are applied before the load balancer's own
+    `responseHeaders`.
+    """
     cookie_affinity: str | None = None
-    """The name of a cookie that keeps a client at its backend."""
+    """The name of the cookie that keeps a client on one of the route's backends (sticky sessions). The default is the
+    load balancer's `cookieAffinity`.
+    """
     client_affinity: bool | None = None
-    """Whether one client address keeps one backend."""
+    """Whether the route sends all requests from one client address to the same backend (sticky sessions). The default
+    is the load balancer's `clientAffinity`.
+    """
     balance: Literal["roundRobin", "leastConnections"] | None = None
-    """How a backend is chosen."""
+    """How the proxy chooses among the route's backends: in turn, or by the fewest active requests. The default is the
+    load balancer's `balance`.
+    """
     reuse_connections: bool | None = None
-    """Whether a connection to a backend is kept for further requests."""
+    """Whether the proxy keeps a backend connection open for further requests of this route. The default is the load
+    balancer's `reuseConnections`.
+    """
     connect_timeout: Duration | None = None
-    """How long a backend may take to accept."""
+    """How long a backend may take to accept a connection for a request of this route. The default is the load
+    balancer's `connectTimeout`.
+    """
     response_timeout: Duration | None = None
-    """How long a backend may take to begin its response."""
+    """How long a backend may take to begin its response to a request of this route. The default is the load balancer's
+    `responseTimeout`.
+    """
     idle_timeout: Duration | None = None
-    """How long a response or a WebSocket may be silent."""
+    """How long a response or a WebSocket of this route may carry no data before the proxy resets it. The default is the
+    load balancer's `idleTimeout`.
+    """
     health_check: BackendCheck | None = None
-    """The check of the route's backends."""
+    """The health check for the route's own `backends`. Routes that share a backend must have the same check. The
+    default is the load balancer's `healthCheck`.
+    """
     backend_tls: BackendTls | None = None
-    """The TLS settings for the route's backends of `https://`."""
+    """The TLS settings for those of the route's own `backends` whose URL begins with `https://`. Routes that share a
+    backend must have the same settings. The default is the load balancer's `backendTls`.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not self.path.startswith("/"):

@@ -12,31 +12,48 @@ from kubevip import LoadBalancer
 
 @frozen(kw_only=True)
 class NftConfig:
-    """An instance of the balancer in the kernel."""
+    """The proxy `nft` balances TCP and UDP inside the kernel, with nftables rules.
+
+    It serves the load balancers of `type: udp`, and those of `type: tcp` that have `proxy: nft`. It needs Linux 5.12 or
+    later.
+    """
 
     flowtable: bool = False
-    """Whether packets of established connections use a flowtable, if the kernel supports it. They then bypass all
-    further rules, including those of firewalls, and their bytes are not counted."""
+    """If true, the packets of established connections take the kernel's fast path, a flowtable. They then bypass all
+    further rules, including those of firewalls, and their bytes are not counted. This needs the kernel module
+    `nft_flow_offload`.
+    """
 
 
 @frozen(kw_only=True)
 class NftOptions:
-    """One load balancer's options for directing its connections."""
+    """These options apply to one load balancer that uses the proxy `nft`.
+
+    Write them under the load balancer's key `nft`.
+    """
 
     balance: Literal["random", "roundRobin"] = "random"
-    """How a backend is chosen: at random, as often as its weight says, or in turn."""
+    """How the kernel chooses a backend for a new connection: at random, or in turn. In both cases each backend gets a
+    share of the connections that corresponds to its weight.
+    """
     client_affinity: bool = False
-    """Sticky sessions: whether all connections from one client address go to the same backend while it is up. All nodes
-    choose the same backend."""
+    """If true, the proxy uses sticky sessions by client address. All connections from one address go to the same
+    backend, as long as that backend is up. All nodes choose the same backend.
+    """
     masquerade: bool = True
-    """Whether backends see this machine as the client. With `false` they see the client's own address, and have to send
-    their answers through this machine: it is their router."""
+    """If true, the backends see the node's address as the source of each connection (source NAT). If false, they see
+    the client's own address, and must use the node as their router so that their replies pass through it.
+    """
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are let in; all others are refused. Default: all clients."""
+    """The networks whose clients may connect, such as `[192.168.0.0/24]`. All other clients are refused. By default
+    every client may connect.
+    """
     direct: bool = False
-    """Direct server return (DSR): whether packets go to the backends unchanged, and the backends reply to the clients
-    directly. The backends need the virtual IP, and a segment in common with the nodes. Connections then survive the
-    loss of a node."""
+    """If true, the load balancer uses direct server return (DSR). The node forwards packets to the backends unchanged,
+    and the backends reply directly to the clients, so connections survive the loss of a node. Each backend must have
+    the virtual IP itself, and share a network segment with the nodes. With this key, `masquerade` has no effect, and
+    `balance` cannot be changed.
+    """
 
     def __attrs_post_init__(self) -> None:
         """Check how the options relate.

@@ -29,11 +29,15 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class TcpConfig:
-    """An instance of the TCP proxy."""
+    """The proxy `tcp` accepts TCP connections, and relays each of them to a backend.
+
+    It serves the load balancers of `type: tcp`, unless they name another `proxy`.
+    """
 
     workers: int | Literal["auto"] = 1
-    """Processes that relay; `auto` is one per CPU. One relays some 10,000 short connections a second; each takes about
-    12 MB of memory."""
+    """The number of worker processes that carry the traffic, from 1 to 256. `auto` starts one for each CPU. One worker
+    relays about 10,000 short connections a second, and uses about 12 MB of memory.
+    """
 
     def __attrs_post_init__(self) -> None:
         check_workers(self.workers)
@@ -41,16 +45,26 @@ class TcpConfig:
 
 @frozen(kw_only=True)
 class Route:
-    """Connections of TLS that go to some of the backends only. Without `tls` the proxy needs no certificate."""
+    """A route sends the TLS connections for one server name (SNI) to particular backends.
+
+    The proxy reads the name from the client's handshake. It needs no certificate for that, unless you also set `tls`.
+    """
 
     server_name: str
-    """The name that the client asks for (SNI), or `*` and the end of names: `*.example.org`, `*build.example.org`."""
+    """The server name that the client must ask for. A leading `*` matches every name with that ending, as in
+    `*.example.org` or `*build.example.org`. If several endings match, the longest wins. Each server name can have only
+    one route.
+    """
     backends: tuple[str, ...]
-    """The backends of this load balancer that serve these connections, as `HOST:PORT`."""
+    """The backends that serve the route's connections, each as `HOST:PORT`. List such a backend in the load balancer's
+    own `backends` only if it needs a `weight` or another key.
+    """
     name: str = ""
-    """The route's name in the status and in metrics; default: its server name."""
+    """The name of the route in the status and in metrics. The default is its `serverName`."""
     health_check: BackendCheck | None = None
-    """The check of these backends; default: the load balancer's."""
+    """The health check for the route's backends. Routes that share a backend must have the same check. The default is
+    the load balancer's `healthCheck`.
+    """
 
     def __attrs_post_init__(self) -> None:
         is_end = self.server_name[:1] == "*" and self.server_name[1:2] != "."
@@ -63,18 +77,28 @@ class Route:
 
 @frozen(kw_only=True)
 class TcpOptions(RelayOptions):
-    """One load balancer's options for relaying its connections."""
+    """These options apply to one load balancer that uses the proxy `tcp`.
+
+    Write them under the load balancer's key `tcp`.
+    """
 
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are let in; all others are reset. Default: all clients. Behind a proxy of
-    `proxyProtocolFrom` the client is the one that its header names."""
+    """The networks whose clients may connect, such as `[192.168.0.0/24]`. The proxy resets the connections of all other
+    clients. By default every client may connect. Behind a proxy in `proxyProtocolFrom`, kubevip tests the client
+    address in the PROXY header.
+    """
     routes: tuple[Route, ...] = ()
-    """Which backends serve a server name of TLS. Other connections go to the backends that no route names."""
+    """Rules that send TLS connections to different backends according to their server name (SNI). A connection that
+    matches no route goes to the backends that no route names.
+    """
     proxy_protocol: Literal["v1", "v2"] | None = None
-    """Whether each connection to a backend begins with the address of its client (PROXY protocol), and in which
-    version. Only for backends that expect it."""
+    """Makes the proxy begin each connection to a backend with a PROXY protocol header of this version. The header tells
+    the backend the client's address. Set it only if the backends expect the header. By default no header is sent.
+    """
     tls: WorkerTls | None = None
-    """With it the proxy terminates TLS, and backends get the plain bytes; default: all bytes pass unchanged."""
+    """Makes the load balancer terminate TLS, so that the backends get the decrypted data. By default the proxy passes
+    all data on unchanged.
+    """
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with its path in the configuration."""
