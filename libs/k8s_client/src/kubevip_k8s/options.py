@@ -89,18 +89,24 @@ def _check_config_maps(_: object, __: object, names: tuple[str, ...]) -> None:
 
 @frozen(kw_only=True)
 class ApiOptions:
-    """How to reach the API server, as every Kubernetes plugin takes it."""
+    """These keys say how kubevip connects to the Kubernetes API server."""
 
     kubeconfig: Path | None = None
-    """A file of kubectl's format; default: the one that `--kubeconfig` or KUBECONFIG names, else the service account of
-    the Pod."""
+    """The kubeconfig file with the address of the API server and the credentials. The default is the file that the
+    option `--kubeconfig` or the variable `KUBECONFIG` names. Without any file, kubevip logs in as the service account
+    of its Pod.
+    """
     context: str | None = None
-    """A context of the kubeconfig; default: its current one."""
+    """The context to use from the kubeconfig. The default is the file's current context."""
     server: str | None = field(default=None, validator=_check_server)
-    """The URL of the API server, overriding the kubeconfig. An election must not use the virtual IP that it decides
-    on."""
+    """The `https://` URL of the API server, instead of the one in the kubeconfig. On a control-plane node, use
+    `https://127.0.0.1:6443`. An election must never reach the API server through a virtual IP that depends on that
+    election.
+    """
     tls_server_name: str | None = None
-    """The name that the API server's certificate must have, if it differs from the host in the URL."""
+    """The name that the API server's certificate must contain, if it is not the host in the server's URL. With
+    `server: https://127.0.0.1:6443`, use `kubernetes`. By default the kubeconfig decides.
+    """
 
     @property
     def access(self) -> Access:
@@ -134,14 +140,18 @@ class ApiOptions:
 
 @frozen(kw_only=True, slots=False)
 class PoolPlaces:
-    """The location of the address pools."""
+    """These keys say where in the cluster the address pools are defined."""
 
     namespace: str = field(default="kube-system", converter=moved_with_pod, validator=_check_namespace)
-    """The namespace of the ConfigMaps of pools."""
+    """The namespace of the ConfigMaps that define the address pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
-    """The names of the ConfigMaps. All that exist are read. If several have the same key, the first ConfigMap wins."""
+    """The names of the ConfigMaps that define the address pools. kubevip reads all that exist. If several have the same
+    key, the ConfigMap that is listed first wins.
+    """
     metallb: str | None = field(default=None, validator=_check_namespace)
-    """The namespace of MetalLB's objects, whose pools, advertisements and peers then apply too."""
+    """The namespace of MetalLB's objects. If you set it, kubevip also uses the pools, advertisements and peers that
+    these objects define. By default kubevip ignores MetalLB's objects.
+    """
 
 
 @frozen(kw_only=True)

@@ -25,21 +25,33 @@ def _check_max_leases(_instance: object, _attribute: object, value: int) -> None
 
 @frozen(kw_only=True)
 class DhcpAgentConfig(ApiOptions):
-    """The agent "dhcp": addresses from a DHCP server for Services that ask for 0.0.0.0."""
+    """The agent `dhcp` gets addresses from a DHCP server for Kubernetes Services that ask for the address 0.0.0.0.
+
+    Give the agent a `group`, so that it runs on only one node. It also needs the extra `k8s`.
+    """
 
     interface: str = field(default="auto", validator=check_interface)
-    """The interface on which the server is asked; auto: that of the default route."""
+    """The network interface on which the agent asks the DHCP server. `auto` chooses the interface of the default route.
+    """
     namespaces: tuple[str, ...] = ()
-    """The namespaces to read; default: all."""
+    """The namespaces whose Services get addresses. The default is all namespaces."""
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
-    """The `loadBalancerClass` of the Services that get leases."""
+    """The agent gets addresses for Services that have this `spec.loadBalancerClass`, and ignores Services of any other
+    class.
+    """
     only_class: bool = False
-    """Whether Services without a class are left alone."""
+    """If true, the agent ignores Services that have no `spec.loadBalancerClass`. If false, these Services get addresses
+    too.
+    """
     trust_annotations: bool = False
-    """Whether a Service may choose its MAC address, its address and its interface, as with kube-vip. Its author can
-    then take the lease of any machine."""
+    """If true, a Service may choose its MAC address, IP address and interface with the annotations
+    `kube-vip.io/hwaddr`, `kube-vip.io/requestedIP` and `kube-vip.io/serviceInterface`. This keeps the DHCP leases that
+    kube-vip obtained. It also lets anybody who can write a Service take over the DHCP lease of any machine.
+    """
     max_leases: int = field(default=100, validator=_check_max_leases, metadata={"old_key": "mostLeases"})
-    """Further Services wait, so that Services cannot use up the server's addresses."""
+    """The maximum number of DHCP leases that the agent holds, 1 or more. Further Services wait for an address. The
+    limit keeps Services from using up the DHCP server's addresses.
+    """
 
     def __attrs_post_init__(self) -> None:
         if not _HAS_CLIENT:

@@ -31,30 +31,44 @@ def _check_hardware_address(_: object, __: object, address: str | None) -> None:
 
 @frozen(kw_only=True)
 class LeasedIPConfig:
-    """One virtual IP whose address the DHCP server chooses."""
+    """A virtual IP whose address the DHCP server chooses."""
 
     name: str = field(validator=_check_name)
-    """The virtual IP's name in the status, and in `bindTo`."""
+    """The name of the virtual IP in the status and in `bindTo`. It must be unique."""
     host_name: str = field(validator=_check_host_name)
-    """The name that the server gets, and may put into DNS. No other client of the network may have it."""
+    """The host name under which kubevip asks for the address. The DHCP server gets the part before the first dot, and
+    may publish it in DNS. No other DHCP client on the network may use the same name.
+    """
     group: str | None = None
-    """The group of the virtual IP; default: a group with the same name."""
+    """The name of the group that this virtual IP belongs to. By default the virtual IP belongs to a group with the same
+    name as the virtual IP.
+    """
     interface: str = field(default="auto", validator=check_interface)
-    """The interface on which the server is asked, and the address is held; auto: that of the default route."""
+    """The network interface on which kubevip asks the DHCP server, and to which the holder assigns the address. `auto`
+    chooses the interface of the default route.
+    """
     announce: tuple[str, ...] = ("address", "arp")
-    """The announcers, as for `virtualIPs`."""
+    """The names of the announcers that make the address reachable on its holder, in the order in which they run."""
     hardware_address: str | None = field(default=None, validator=_check_hardware_address)
-    """The MAC address by which the server knows the virtual IP; default: one made from `hostName`."""
+    """The MAC address under which kubevip asks the DHCP server for this virtual IP. The default is derived from
+    `hostName`, so it is the same on all nodes.
+    """
     identify_by_name: bool = False
-    """Whether the first label of `hostName` is the client identifier, as kube-vip has it; else the MAC address is."""
+    """If true, the DHCP client identifier is the part of `hostName` before the first dot, as with kube-vip. If false,
+    it is the MAC address. If the address that DNS has for `hostName` is already leased under either identifier, kubevip
+    keeps that lease.
+    """
 
 
 @frozen(kw_only=True)
 class DhcpSourceConfig:
-    """The source "dhcp": virtual IPs whose addresses a DHCP server chooses."""
+    """The source `dhcp` adds virtual IPs whose addresses a DHCP server chooses.
+
+    It supports only IPv4, and needs the capability `CAP_NET_RAW`.
+    """
 
     addresses: tuple[LeasedIPConfig, ...]
-    """The virtual IPs."""
+    """The virtual IPs to get from the DHCP server. Each needs its own `name` and its own `hostName`."""
 
     def __attrs_post_init__(self) -> None:
         for key, values in (

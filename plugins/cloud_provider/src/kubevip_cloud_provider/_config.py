@@ -14,17 +14,30 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class CloudProviderConfig(PoolOptions):
-    """The pools, and which Services get addresses from them."""
+    """The agent `cloud-provider` gives each Kubernetes Service of type LoadBalancer an address from a pool.
+
+    Give the agent a `group`, so that it runs on only one node. Several agents at once never give out an address twice,
+    but each adds load on the API server.
+    """
 
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
-    """The `loadBalancerClass` of Services that are meant for this cloud provider."""
+    """The agent gives addresses to Services that have this `spec.loadBalancerClass`, and ignores Services of any other
+    class.
+    """
     only_class: bool = False
-    """Whether Services without a class are left alone; else they get addresses, too."""
+    """If true, the agent ignores Services that have no `spec.loadBalancerClass`. If false, these Services get addresses
+    too.
+    """
     entries: bool = True
-    """Whether the addresses of each namespace are also listed in its ConfigMap `plndr`, for `mode: configmap`."""
+    """If true, the agent also lists the addresses of each namespace in that namespace's ConfigMap `plndr`. A source
+    `k8s` with `mode: configmap` reads these lists. The agent needs the permissions that the option `--namespace-lists`
+    adds to the manifest.
+    """
     annotate: bool | None = None
-    """Whether a Service's addresses and interface are also written into kube-vip's annotations, for a kube-vip that
-    announces them. Default: if this process has no source `k8s`, and while that source waits for kube-vip's Lease."""
+    """If true, the agent also writes each Service's addresses and interface into kube-vip's annotations, so that a
+    kube-vip can announce the addresses. By default it does so only if this process has no source `k8s`, or while that
+    source is waiting for kube-vip's Lease.
+    """
 
     @property
     def rules(self) -> Rules:

@@ -40,20 +40,26 @@ def _check_open(_: object, __: object, opened: Mapping[IPAddress, tuple[str, ...
 
 @frozen(kw_only=True)
 class EgressRule:
-    """The connections that leave from one address."""
+    """An egress rule selects outgoing connections, and gives them a virtual IP as their source address."""
 
     address: VirtualAddress
-    """The source that the connections get."""
+    """The source address that the selected connections get."""
     sources: tuple[IPAddress, ...]
-    """The addresses behind this node, such as those of Pods, whose connections are translated."""
+    """The addresses behind this node, such as those of Pods, whose connections the rule selects. They must be of the
+    same family as `address`. The node's own connections are never translated.
+    """
     ports: tuple[str, ...] = field(default=(), validator=_check_ports)
-    """Only connections to these ports, written as tcp/443; default: all."""
+    """Limits the rule to connections to these destination ports, written as `tcp/443`, `udp/53` or `sctp/9`. By default
+    the rule applies to all ports.
+    """
     allowed: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Only connections to these networks; default: all."""
+    """Limits the rule to connections to these networks. By default the rule applies to all destinations."""
     denied: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Connections to these networks keep their usual source."""
+    """Exempts connections to these networks from the rule, so that they keep their usual source address."""
     internal: bool = False
-    """Whether connections to Services and to the networks of `cluster` are translated, too."""
+    """If true, the rule also applies to connections inside the cluster: those to Services, and those to the networks in
+    `cluster`.
+    """
 
     def __attrs_post_init__(self) -> None:
         if other := [it for it in self.sources if it.version != self.address.version]:
@@ -62,27 +68,47 @@ class EgressRule:
 
 @frozen(kw_only=True)
 class EgressConfig:
-    """The agent "egress": forwarded connections leave from a virtual IP."""
+    """The agent `egress` gives connections that this node forwards a virtual IP as their source address (source NAT).
+
+    The source `k8s` configures this agent if it has `egress: true`. If you configure the agent yourself, give it a
+    `group`, so that it runs on the node that holds the addresses.
+    """
 
     rules: tuple[EgressRule, ...] = ()
-    """The rules; the first that matches a new connection applies."""
+    """The egress rules. The first rule that matches a new connection applies."""
     cluster: tuple[IPv4Network | IPv6Network, ...] = ()
-    """The networks of the cluster's Pods. Connections to them, and to Services, are not translated."""
+    """The networks of the cluster's Pods. Connections to these networks and to Services keep their source address,
+    unless a rule has `internal: true`.
+    """
 
 
 @frozen(kw_only=True)
 class PortFilterConfig:
-    """The agent "port-filter": an address reaches only some ports of this machine."""
+    """The agent `port-filter` closes all ports of a virtual IP except those that you list.
+
+    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. The
+    source `k8s` configures this agent if it has `onlyServicePorts` or `resetUnknown`.
+    """
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
-    """The open ports of each address, written as tcp/443. Other new connections to the address are dropped."""
+    """The open ports of each address, as in `{192.168.0.80: [tcp/443]}`. The node drops all other new connections to
+    the address, and also pings.
+    """
     before_nat: tuple[IPAddress, ...] = ()
-    """Addresses of `open` that are also filtered before they are translated, which closes NodePorts and hostPorts."""
+    """Addresses from `open` that are also filtered before destination NAT. This closes the NodePorts and hostPorts of
+    Kubernetes on these addresses too. With `onlyAllocated`, the source `k8s` lists every address here whose Services
+    have fewer than 100 ports.
+    """
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
-    """The only interfaces on which the kernel answers ARP for each address; by itself it does on all."""
+    """The only interfaces on which the kernel answers ARP requests for each IPv4 address, as in
+    `{192.168.0.80: [eth1]}`. For an address that is not listed, the kernel answers on all interfaces. The source `k8s`
+    fills this in from the `interfaces` of a pool.
+    """
     reset_unknown: tuple[IPAddress, ...] = ()
-    """A TCP segment to these addresses gets a reset if it is not a SYN, but destination NAT treats it as a new
-    connection."""
+    """Addresses at which the node resets the TCP connections that it does not know, such as those that a previous
+    holder served. A segment gets a reset if it is not a SYN, and destination NAT would forward it as a new connection.
+    This needs the kernel module `nft_reject_inet`; without it kubevip logs a warning.
+    """
 
     def __attrs_post_init__(self) -> None:
         for name in {name for names in self.devices.values() for name in names}:

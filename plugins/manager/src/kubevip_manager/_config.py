@@ -26,40 +26,49 @@ def _check_lease(_: object, __: object, lease: str | None) -> None:
 
 @frozen(kw_only=True)
 class HostName:
-    """A name whose address is the virtual IP of the control plane."""
+    """A DNS name whose address becomes the virtual IP of the control plane."""
 
     name: str = field(validator=_check_host_name)
-    """The name. It is looked up every 3 s, and the last answer stays while there is none."""
+    """The DNS name. kubevip looks it up every 3 seconds, and keeps the last address while the lookup fails."""
     families: Literal["first", "ipv4", "ipv6", "dual"] = "first"
-    """The families of the addresses: the first answer's, one that is named, or both."""
+    """Which addresses of the name to use. `first` uses the address family of the first answer, `ipv4` and `ipv6` use
+    that family, and `dual` uses both. If the name has several addresses of one family, kubevip uses the lowest.
+    """
     interface: str = "auto"
-    """The device of the addresses."""
+    """The network interface that gets the addresses. `auto` chooses the interface whose subnet contains the address, or
+    else the interface of the default route.
+    """
     announce: tuple[str, ...] = ("address", "arp")
-    """The announcers, as for `virtualIPs`."""
+    """The names of the announcers that make the addresses reachable on their holder, in the order in which they run."""
 
 
 @frozen(kw_only=True)
 class Balance:
-    """A load balancer on the control plane's addresses, in front of the API servers of all its Nodes."""
+    """A load balancer on the control plane's virtual IPs, in front of the API servers of all control-plane Nodes."""
 
     port: Port = field(default=Port(6443))
-    """The port that clients connect to."""
+    """The port to which clients connect on the virtual IP."""
     backend_port: Port = field(default=Port(6443))
-    """The port of the API servers."""
+    """The port on which the API servers listen."""
 
 
 @frozen(kw_only=True)
 class Services:
-    """The Services that the source `k8s` serves."""
+    """These keys select the Services that `nodeLabels` and `leftovers` apply to.
+
+    They should select the same Services that the source `k8s` serves.
+    """
 
     namespaces: tuple[str, ...] = ()
-    """The namespace of the Services, at most one; default: all."""
+    """The namespace of the Services, as a list with at most one entry. The default is all namespaces."""
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
-    """The class of the Services."""
+    """Selects the Services that have this `spec.loadBalancerClass`."""
     only_class: bool = False
-    """Whether Services without a class are left alone."""
+    """If true, Services that have no `spec.loadBalancerClass` are not selected."""
     lease: str | None = field(default=None, validator=_check_lease)
-    """NAMESPACE/NAME of their common Lease; default: each has its own."""
+    """The Lease, as `NAMESPACE/NAME`, that kube-vip uses for all these Services. By default each Service is assumed to
+    have its own Lease.
+    """
 
     def __attrs_post_init__(self) -> None:
         if len(self.namespaces) > 1:
@@ -68,36 +77,63 @@ class Services:
 
 @frozen(kw_only=True)
 class Leftovers:
-    """The addresses that a killed kube-vip left on this node."""
+    """These keys control the removal of addresses that a killed kube-vip has left on this node.
+
+    Such an address never expires, and would keep every node from holding it. kubevip removes it only if no kube-vip on
+    this node still renews the address's Lease.
+    """
 
     retry_period: Duration = field(default=Duration(2.0))
-    """How often kube-vip renews its Lease."""
+    """How often kube-vip renews its Lease. kubevip watches the Lease for twice this time to find out whether a kube-vip
+    is still running.
+    """
     prefixes: tuple[int, ...] = ()
-    """The lengths of the prefixes that kube-vip gives its addresses, beside 32 and 128."""
+    """The prefix lengths that kube-vip gave its addresses, in addition to 32 and 128. kubevip does not remove addresses
+    that have another prefix length.
+    """
     of_services: bool = True
-    """Whether kube-vip puts the addresses of Services on a device, too."""
+    """If true, kubevip also removes leftover addresses of Services. If false, it removes only those of the control
+    plane.
+    """
     on_loopback: bool = False
-    """Whether addresses on `lo` are removed, too. Where routes announce them, kubevip has to put them there itself."""
+    """If true, kubevip also removes leftover addresses from the interface `lo`. This is needed if routes announce the
+    addresses, because kubevip then has to assign them to `lo` itself.
+    """
 
 
 @frozen(kw_only=True)
 class ManagerConfig(ApiOptions):
-    """The duties of kube-vip that a file cannot express."""
+    """The source `manager` performs those tasks of kube-vip that the other sections cannot express.
+
+    `kubevip manager` writes this section from kube-vip's variables and flags, so you normally do not write it yourself.
+    """
 
     group: str | None = None
-    """The group of the control plane's addresses."""
+    """The name of the group that contains the virtual IPs of the control plane. `hostName` and `balance` apply to this
+    group.
+    """
     leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
-    """NAMESPACE/NAME of that group's Leases."""
+    """The Leases, each as `NAMESPACE/NAME`, that elect the holder of the control plane's group. `leftovers` watches
+    them to find out whether a kube-vip is still running on this node.
+    """
     host_name: HostName | None = None
-    """The name of the control plane's address."""
+    """Takes the virtual IP of the control plane from a DNS name. It needs `group`."""
     balance: Balance | None = None
-    """Balance connections to the control plane's addresses over its API servers."""
+    """Makes the holder of the control plane's virtual IPs distribute connections over the API servers of all
+    control-plane Nodes. By default this source adds no load balancer.
+    """
     services: Services | None = None
-    """The Services that `nodeLabels` and `leftovers` are about."""
+    """Selects the Services that `nodeLabels` and `leftovers` apply to. Without this key, both apply only to the control
+    plane.
+    """
     node_labels: bool = False
-    """Whether the Node gets kube-vip's labels for the addresses that it holds."""
+    """If true, the holder's Node gets kube-vip's labels for the addresses that it holds: `kube-vip.io/has-ip` and
+    `service-provided.kube-vip.io/NAME.NAMESPACE`.
+    """
     leftovers: Leftovers | None = None
-    """Remove the addresses of a kube-vip that no longer runs on this node."""
+    """Makes kubevip remove the addresses that a killed kube-vip has left on this node. `leftovers: {}` uses the
+    defaults. Without this key no such address is removed.
+    """
 
     def __attrs_post_init__(self) -> None:
         if self.host_name is not None and self.group is None:

@@ -37,13 +37,20 @@ def _check_path(_: object, __: object, path: Path) -> None:
 
 @frozen(kw_only=True)
 class K8sGroupConfig(ApiOptions):
-    """How the nodes of a cluster find one another, to elect among themselves."""
+    """The agent `k8s-group` tells the election `raft` which nodes the Kubernetes cluster has.
+
+    With this agent you do not have to list the raft members. It runs on every node, and writes the file that the
+    election names in `groupFile`.
+    """
 
     secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)
-    """NAMESPACE/NAME of the Secret with the key of the group, and the name of the node that founds it. The first node
-    fills it."""
+    """The Secret, as `NAMESPACE/NAME`, that stores the key that the nodes share and the list of voting members. The
+    first node fills the Secret, and also creates it if it has permission.
+    """
     file: OutputFile = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
-    """The file that the election reads: its `groupFile`. The key is kept beside it."""
+    """The absolute path of the file that the agent writes. Give the election `raft` the same path as `groupFile`. The
+    agent stores the shared key in the same directory.
+    """
 
     @property
     def namespace(self) -> str:
@@ -108,12 +115,15 @@ def _check_interface(_: object, __: object, name: str) -> None:
 
 @frozen(kw_only=True)
 class PrefixLengths:
-    """The prefix lengths of the addresses. A subnet gets a route if the interface has no address in it."""
+    """The prefix lengths say which subnet the addresses of Services belong to.
+
+    The holder adds a route to that subnet if its interface has no other address in the subnet.
+    """
 
     ipv4: int = field(default=32, validator=[validators.ge(1), validators.le(32)])
-    """The length of the prefix of IPv4 addresses."""
+    """The prefix length of IPv4 addresses, from 1 to 32. With 32, no route is added."""
     ipv6: int = field(default=128, validator=[validators.ge(1), validators.le(128)])
-    """The length of the prefix of IPv6 addresses."""
+    """The prefix length of IPv6 addresses, from 1 to 128. With 128, no route is added."""
 
     def length_for(self, address: IPAddress) -> int | None:
         """Return the prefix length for an address, or None for a host address (/32 or /128)."""
@@ -123,103 +133,180 @@ class PrefixLengths:
 
 @frozen(kw_only=True)
 class Share:
-    """Addresses that something else holds, such as the control plane's. Services may use other ports on them."""
+    """These keys let Services use the free ports of an address that something else holds.
+
+    A typical example is the virtual IP of the control plane. The source writes such an address into the status of a
+    Service that asks for it, but does not hold the address itself.
+    """
 
     addresses: tuple[IPAddress, ...] = ()
-    """The addresses."""
+    """The addresses that Services may share. They need not be in a pool, or in the source's own `addresses`."""
     group: str | None = None
-    """A group of this configuration, whose addresses apply too."""
+    """The name of a group in this configuration. Services may also share all virtual IPs of that group."""
     reserved_ports: tuple[Port, ...] = (Port(6443),)
-    """The TCP ports that no Service may have there."""
+    """The TCP ports that no Service may use on a shared address. A Service that has one of these ports does not get the
+    address.
+    """
 
 
 @frozen(kw_only=True)
 class K8sSourceConfig(ApiOptions):
-    """The objects to read of a cluster, and how their addresses are held."""
+    """The source `k8s` turns the Services of type LoadBalancer in a Kubernetes cluster into virtual IPs.
+
+    Unless you set `election` or `group`, the source elects the holder with a Kubernetes Lease of its own.
+    """
 
     mode: Mode = Mode.SERVICES
-    """services: Services of type LoadBalancer. configmap: the entries of a ConfigMap in one namespace, as kube-vip's
-    first cloud provider wrote them."""
+    """Which objects the source reads. With `services`, it reads the Services of type LoadBalancer. With `configmap`, it
+    reads the entries of a ConfigMap in one namespace, in the format of kube-vip's first cloud provider.
+    """
     namespaces: tuple[str, ...] = field(default=(), validator=_check_namespaces)
-    """The namespaces to read. Default: all for services, that of the Pod for configmap, which takes one."""
+    """The namespaces that the source reads. It needs permissions only in these. With `mode: services`, the default is
+    all namespaces. With `mode: configmap`, you can name only one, and the default is the namespace of kubevip's Pod.
+    """
     config_map: str = field(default=CONFIG_MAP, validator=_check_config_map)
-    """Name of the ConfigMap whose key `plndr-services` is read."""
+    """With `mode: configmap`: the name of the ConfigMap to read. The entries are in its key `plndr-services`."""
     balance: Balance | None = None
-    """kube-proxy (default for services): the virtual IP alone, the cluster's own rules balance. kubevip (always for
-    configmap): listeners on the virtual IP that lead to the ready endpoints."""
+    """Who distributes the traffic of a Service over its endpoints. With `kube-proxy`, kubevip only holds the address,
+    and the cluster's own rules balance. With `kubevip`, the holder runs a load balancer in front of the ready
+    endpoints. The default is `kube-proxy`, but `mode: configmap` always uses `kubevip`.
+    """
     proxy: str = ""
-    """The proxy of kubevip's listeners; default: the one named like the protocol, tcp or udp."""
+    """With `balance: kubevip`: the proxy that carries the traffic. `nft` balances in the kernel, and `tcp` relays
+    through sockets. By default TCP ports use `tcp`, and UDP ports use `nft`.
+    """
     load_balancer_class: str = KUBE_VIP_CLASS
-    """The `loadBalancerClass` of Services that are meant for this source."""
+    """The source serves Services that have this `spec.loadBalancerClass`, and ignores Services of any other class."""
     only_class: bool = False
-    """Whether Services without a `loadBalancerClass` are ignored. By default they are served too."""
+    """If true, the source ignores Services that have no `spec.loadBalancerClass`. If false, it serves them too."""
     addresses: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose addresses may be asked for; default: all. A user who may write Services can take any of them."""
+    """The networks from which Services may get addresses, whether a Service asks for the address or has it in its
+    status from another load balancer. Anybody who can write a Service can take any of these addresses, so leave out
+    those of nodes, gateways and other kubevip instances. By default every address is allowed.
+    """
     only_allocated: bool = False
-    """Whether Services get only addresses from the agent `cloud-provider`, and none that users wrote into them."""
+    """If true, the source serves only addresses that the agent `cloud-provider` has allocated. A user who can write
+    Services then cannot take any other address.
+    """
     pools: PoolPlaces | None = None
-    """Where the pools are, as for the agent `cloud-provider`. Named pools then say which nodes announce, and how."""
+    """Makes the source read the address pools, so that named pools can choose the nodes, interfaces and routes for
+    their addresses. `pools: {}` reads them from the default place. The source then needs permission to read the pools
+    and the Nodes. By default it reads no pools. It needs `mode: services`.
+    """
     interface: str = field(default="auto", validator=_check_interface)
-    """The interface for addresses whose Service names none. auto: the interface whose subnet contains the address."""
+    """The network interface for the addresses of Services that name no interface themselves. `auto` chooses the
+    interface whose subnet contains the address.
+    """
     prefix_lengths: PrefixLengths = PrefixLengths()
-    """The subnets of the addresses, for a network in which the nodes have no address of their own."""
+    """The prefix lengths of the addresses, as in `{ipv4: 24, ipv6: 64}`. Set them if the nodes have no address of their
+    own in the subnet of the Services' addresses, so that the holder gets a route to that subnet. The default is
+    `{ipv4: 32, ipv6: 128}`, which adds no route.
+    """
     share: Share | None = None
-    """Addresses that something else holds, and that Services may ask for. The source only writes their status."""
+    """Lets Services use the free ports of addresses that something else holds, such as the virtual IP of the control
+    plane. It needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
+    """
     announce: tuple[str, ...] = ("address", "arp")
-    """The announcers, as for `virtualIPs`."""
+    """The names of the announcers that make each address reachable on its holder, in the order in which they run. For
+    BGP, use `[address, bgp]`.
+    """
     bgp: Mapping[str, object] | None = field(default=None, repr=False)
-    """The section of the announcer `bgp`, instead of `announcers.bgp`. The source adds the Node's labels to it."""
+    """The settings of the announcer `bgp`, with the same keys as `announcers.bgp`. Write them here instead of there, so
+    that the source can add the labels of its Node, and the peers from `peerAnnotations`. It needs `mode: services`, and
+    `bgp` in `announce`.
+    """
     peer_annotations: str | None = None
-    """The prefix of the Node's annotations that name further peers, as kube-vip reads them."""
+    """The prefix of the Node annotations that name further BGP peers in kube-vip's format, such as `bgp.example.com`.
+    It needs `bgp`. By default the source reads no peers from annotations.
+    """
     group: str | None = None
-    """The group of the configuration that holds the addresses. Default: one of the source's own, "services"."""
+    """The name of a group in this configuration to which the source adds its addresses. By default the source makes a
+    group of its own, called `services`.
+    """
     election: str | None = None
-    """The election for `group`, and for the groups of Services with externalTrafficPolicy Local. Default: the source's
-    own Lease or, with `group`, the election of that group."""
+    """The name of the election that chooses the holders of the source's groups. This includes the separate group of
+    each Service with `externalTrafficPolicy: Local`. If you set `group`, the default is that group's election.
+    Otherwise the source uses a Lease of its own, which `lease` names.
+    """
     lease: str | None = field(default=None, converter=converters.optional(moved_with_pod), validator=_check_lease)
-    """NAMESPACE/NAME of the source's own Lease. Default: kube-system/plndr-svcs-lock for services,
-    NAMESPACE/plunder-lock for configmap."""
+    """The Lease, as `NAMESPACE/NAME`, with which the source elects the holder if you set neither `election` nor
+    `group`. The default is `kube-system/plndr-svcs-lock`. With `mode: configmap`, it is `plunder-lock` in the namespace
+    of the ConfigMap.
+    """
     lease_per_service: bool = False
-    """Whether each Service has the Lease that kube-vip gives it; `election` then names one with `scope: named`."""
+    """If true, each Service has the Lease that kube-vip would give it: `kubevip-NAME` in the Service's namespace, or
+    the Lease that its annotation `kube-vip.io/leaseName` names. If Services share an address, its holder takes the
+    Leases of all of them. `election` must name an election `k8s` with `scope: named`. It cannot be combined with
+    `formerLease` or `mode: configmap`.
+    """
     follow_local_pods: bool = True
-    """Whether the address of a Service with externalTrafficPolicy Local moves to a node with one of its Pods. Turn this
-    off if `election` has one holder for all groups. That node then holds the address, and warns while it has none of
-    the Pods."""
+    """If true, the address of a Service with `externalTrafficPolicy: Local` moves to a node that runs one of the
+    Service's Pods. Set it to false if `election` has one holder for all groups. That node then holds these addresses
+    too, and warns while it runs none of a Service's Pods.
+    """
     spread: bool = False
-    """Whether the addresses are spread over the nodes; else one node holds all. `election` has to name a raft."""
+    """If true, the addresses are spread over the nodes, so that each node carries a share of the traffic. `election`
+    must name an election `raft`. It cannot be combined with `group` or `leasePerService`.
+    """
     former_lease: str | None = field(
         default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
     )
-    """NAMESPACE/NAME of the Lease that decided the holder before `election` or `group` did. This node holds nothing
-    while an old Pod holds that Lease. Once it is free, the new nodes keep it for as long as one of them runs. With
-    MetalLB's pools they only wait for Pods of kubevip, and leave the Lease to a kube-vip that runs beside them."""
+    """For a migration to `election` or `group`: the Lease, as `NAMESPACE/NAME`, with which the previous Pods elected
+    their holder. To prevent a split brain, this node holds no address while a previous Pod holds that Lease. Once the
+    Lease is free, the new nodes keep it for as long as one of them runs. With `pools.metallb`, they wait only for
+    previous Pods of kubevip, and leave the Lease to a kube-vip that runs beside them.
+    """
     former_local_leases: bool = False
-    """Whether Services with externalTrafficPolicy Local had their own Leases, named after `formerLease`. This needs
-    permissions for all Leases of the namespace."""
+    """With `formerLease`: set this to true if the previous Pods had a separate Lease, named after `formerLease`, for
+    each Service with `externalTrafficPolicy: Local`. The source then needs permissions for all Leases in that
+    namespace.
+    """
     drain_when: tuple[NodeState, ...] = ()
-    """In these states this node gives its addresses to other nodes. cordoned: by `kubectl cordon` or
-    `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""
+    """The states of its Kubernetes Node in which this node gives its addresses to other nodes. A Node is `cordoned`
+    after `kubectl cordon` or `kubectl drain`. It is `excluded` while it has the label
+    `node.kubernetes.io/exclude-from-external-load-balancers`. It cannot be combined with `group` or `mode: configmap`.
+    """
     last_resort: bool = True
-    """Whether an excluded node holds the addresses that no other node can hold; a cordoned one always does."""
+    """With `drainWhen`: if true, an `excluded` node still holds the addresses that no other node can hold. If false,
+    those addresses are unreachable. A `cordoned` node always holds such addresses.
+    """
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
-    """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects. auto, with mode services:
-    EndpointSlices, and Endpoints where the server refuses those."""
+    """Where the source finds the endpoints of a Service. `slices` reads EndpointSlices, which need Kubernetes 1.21 or
+    later. `endpoints` reads the older Endpoints objects. `auto` reads EndpointSlices, and falls back to Endpoints if
+    the API server refuses them; it needs `mode: services`.
+    """
     write_status: bool = True
-    """Whether the holder writes the addresses into the status of the Services."""
+    """If true, the holder writes the addresses into the status of each Service. kube-proxy serves only the addresses
+    that are in that status.
+    """
     write_holder: bool = False
-    """Whether the holder also writes its name into the annotation kube-vip.io/vipHost, as kube-vip does."""
+    """If true, the holder writes its node name into each Service's annotation `kube-vip.io/vipHost`, as kube-vip does.
+    """
     may_patch: bool = True
-    """Whether the credentials may patch the status of a Service; else it is read and updated."""
+    """Set this to false if kubevip has permission to update the status of Services but not to patch it, as with
+    kube-vip's role. kubevip then reads each Service before it updates the status.
+    """
     egress: bool = False
-    """Whether the Pods of a Service with the annotation kube-vip.io/egress leave the cluster from its address."""
+    """If true, the outgoing connections of a Service's Pods get the Service's address as their source, provided that
+    the Service has the annotation `kube-vip.io/egress: "true"`. This applies to the Pods on the node that holds the
+    address. It needs `mode: services`.
+    """
     cluster_networks: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks that egress does not translate, in addition to the Pod networks of the Nodes."""
+    """With `egress`: networks inside the cluster, in addition to the `podCIDRs` of the Nodes. Connections to these
+    networks keep their usual source address. If this list is empty and the Nodes have no `podCIDRs`, kubevip assumes
+    10.0.0.0/16.
+    """
     only_service_ports: bool = False
-    """Whether traffic to an address is dropped unless it is for a port of its Services."""
+    """If true, the holder drops traffic to a Service's address unless it is for a port of a Service. A Service can opt
+    out with the annotation `kube-vip.io/ignore-service-security: "true"`. It needs `mode: services`.
+    """
     reset_unknown: bool = False
-    """Whether the clients of a previous holder get a reset, instead of reaching another Pod through kube-proxy."""
+    """If true, a new holder resets the TCP connections that clients had open through the previous holder, so that the
+    clients reconnect at once. Otherwise kube-proxy may send their packets to a Pod that never answers. The source uses
+    the agent `port-filter` for this. It needs `balance: kube-proxy`. The manifests that kubevip generates turn it on.
+    """
     events: bool = True
-    """Whether an object's outcome is reported in Events."""
+    """If true, the source reports what happens to a Service or a ConfigMap as Kubernetes Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)
 
     def __attrs_post_init__(self) -> None:

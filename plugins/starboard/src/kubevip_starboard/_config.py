@@ -20,11 +20,23 @@ class BackendKind(enum.Enum):
 
 @frozen(kw_only=True)
 class StarboardConfig(PoolOptions):
-    """The address ranges, their origin, and the packet filter that gets them."""
+    """The agent `starboard` makes the traffic for Service addresses bypass kube-proxy, and reach kubevip's listeners.
+
+    You need it only if kubevip balances the Services itself, and kube-proxy would intercept their traffic first. That
+    happens before Kubernetes 1.30, and when another program writes the status of the Services. Do not run the agent
+    where kube-proxy balances.
+
+    The agent runs on every node. It applies to the addresses from the pools that kubevip holds on that node.
+    """
 
     backend: BackendKind = BackendKind.AUTO
-    """auto: nftables, iptables where the kernel has no nf_tables for it, and nothing beside kube-proxy in IPVS mode."""
+    """The packet filter that gets the agent's rules. `auto` uses nftables, or iptables if the kernel cannot translate
+    addresses with nf_tables. `auto` writes no rules while the node has the interface `kube-ipvs0`, because kube-proxy
+    in IPVS mode cannot be bypassed.
+    """
     ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks that are led past kube-proxy whole, held or not; then the cluster is not read."""
+    """Networks that bypass kube-proxy as a whole, whether or not this node holds their addresses. The node's own
+    addresses are exempt. If you set this key, the agent does not read the pools, and needs no access to the cluster.
+    """
     keep_rules: bool = False
-    """Whether the rules stay when kubevip stops in good order. After a crash they always do."""
+    """If true, the rules stay in place when kubevip is stopped normally. After a crash they always stay."""
