@@ -156,8 +156,8 @@ def seconds_until_served(cluster: Cluster, number: int, policy: str) -> float:
     began = time.monotonic()
     cluster.api.add_services([number], cluster.lab.nodes, policy)
     with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number]) as pinger:
-        wait_for(pinger, "the address of a new Service", lambda: not pinger.due)
-        return pinger.came[0] - began
+        wait_for(pinger, "the address of a new Service", lambda: not pinger.outages.due)
+        return pinger.outages.came[0] - began
 
 
 def with_timing(objects: list[Any], timing: str) -> list[Any]:
@@ -181,7 +181,7 @@ def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
             cluster.start_pod(node)
         become_punctual()
         with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(count)]) as pinger:
-            wait_for(pinger, "all addresses", lambda: not pinger.due and api.leases())
+            wait_for(pinger, "all addresses", lambda: not pinger.outages.due and api.leases())
             SHOW.report_progress(f"{count} addresses are held")
             before = api.leases()
             writes = api.lease_writes()

@@ -55,7 +55,7 @@ def update(cluster: Cluster, pinger: Pinger, objects: list[Any], python: str, ti
         replace_pod(cluster, pinger, node, python)
     wait_for(pinger, "all addresses again", lambda: not pinger.unanswered() and not cluster.pods.trouble())
     pinger.pump(PAUSE_SECONDS)
-    silences = [1000 * gap for gap in pinger.gaps]
+    silences = [1000 * gap for gap in pinger.outages.gaps]
     return [
         row(f"{title}policy Cluster: longest silence of an address", silences[:EACH], "ms"),
         row(f"{title}policy Cluster: held by", [len(set(pinger.holders[:EACH]))], "nodes"),
@@ -78,7 +78,7 @@ def run(directory: Path, before: str, *, spreads: bool) -> list[dict[str, Any]]:
             cluster.start_pod(node, before)
         become_punctual()
         with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(2 * EACH)]) as pinger:
-            wait_for(pinger, "all addresses", lambda: not pinger.due)
+            wait_for(pinger, "all addresses", lambda: not pinger.outages.due)
             rows = update(cluster, pinger, new, sys.executable)
             if spreads:
                 rows += update(cluster, pinger, old, before, "back: ")

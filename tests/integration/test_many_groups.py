@@ -23,14 +23,14 @@ def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:
             open_lab(what, partial(prepare_kubevip, directory=tmp_path, form="native")) as lab,
             open_pinger(lab.client, (what.vip, *what.more_vips)) as pinger,
         ):
-            assert pinger.pump(60, lambda: not pinger.due)
+            assert pinger.pump(60, lambda: not pinger.outages.due)
             for node in lab.nodes * 3:  # a stall may move groups to a node that has had its turn
                 eventually(lambda: pinger.pump(0.5) or not lab.subject.trouble(), "all nodes to take part")
                 doubles += len(pinger.doubles)
                 pinger.watch_over(next((mac for mac in pinger.holders if lab.node_of(mac.hex()) == node), b""))
                 FAULTS["term"].inject(lab, node)
-                assert pinger.pump(60, lambda: not pinger.due)
-                moved.update(pinger.places)
+                assert pinger.pump(60, lambda: not pinger.outages.due)
+                moved.update(pinger.outages.places)
                 FAULTS["term"].repair(lab, node)
                 if len(moved) == 300:
                     break

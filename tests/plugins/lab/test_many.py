@@ -76,7 +76,7 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
                 network.add_ipv6(name)
             with open_pinger(client, addresses) as pinger:
                 change("add", old, addresses)
-                assert pinger.pump(20.0, lambda: not pinger.due)  # it finds them without an announcement
+                assert pinger.pump(20.0, lambda: not pinger.outages.due)  # it finds them without an announcement
                 pinger.watch_over(pinger.holders[0])
                 pinger.pump(0.1)
                 pinger.begin(monotonic())
@@ -89,7 +89,7 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
                     announce(new, part)
                     pinger.pump(0.1)
                     known += [monotonic() - began] * len(part)
-                moved = pinger.silences()
+                moved = pinger.outages.silences()
                 doubles = list(pinger.doubles)
                 network.restore("a")
                 pinger.pump(5.0, lambda: bool(pinger.doubles))
@@ -112,7 +112,7 @@ def test_client_takes_no_silence_from_another_part() -> None:
             client, old, new = (network.add_host(name, SUBNET[place]) for place, name in enumerate("cab", 11))
             with open_pinger(client, ADDRESSES) as pinger:
                 change("add", old, ADDRESSES)
-                assert pinger.pump(20.0, lambda: not pinger.due)
+                assert pinger.pump(20.0, lambda: not pinger.outages.due)
                 pinger.watch_over(pinger.holders[0], may_be_in_parts=True)
                 for part in (ADDRESSES[::2], ADDRESSES[1::2]):
                     pinger.pump(0.5)
@@ -123,8 +123,8 @@ def test_client_takes_no_silence_from_another_part() -> None:
                 pinger.pump(0.5)
                 change("add", new, ADDRESSES[-1:])
                 announce(new, ADDRESSES[-1:])
-                assert pinger.pump(20.0, lambda: not pinger.due)
-                return pinger.silences(), max(pinger.gaps[place] for place in pinger.sample)
+                assert pinger.pump(20.0, lambda: not pinger.outages.due)
+                return pinger.outages.silences(), max(pinger.outages.gaps[place] for place in pinger.outages.sample)
 
     (*silences, last), longest_measured = call(body)
     assert last >= 0.5

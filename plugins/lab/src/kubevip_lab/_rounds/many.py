@@ -119,13 +119,15 @@ def measure_many(
     become_punctual()
     with open_pinger(lab.client, addresses) as pinger:
         show.report_progress(f"{name}: waiting until {len(addresses)} addresses are held")
-        pinger.pump(timeout, lambda: not pinger.due or bool(_ended(lab)))
-        held = len(addresses) - len(pinger.due)
-        seconds = max(max(pinger.came) - started, 0.0)
+        pinger.pump(timeout, lambda: not pinger.outages.due or bool(_ended(lab)))
+        held = len(addresses) - len(pinger.outages.due)
+        seconds = max(max(pinger.outages.came) - started, 0.0)
         show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
-            if problem := _ended(lab) or (f"{len(pinger.due)} addresses are held by no node" if pinger.due else ""):
+            if problem := _ended(lab) or (
+                f"{len(pinger.outages.due)} addresses are held by no node" if pinger.outages.due else ""
+            ):
                 raise KubevipError(f"{problem}{busy_note()}")
             _wait_until_ready(lab, show, pinger, timeout)
             case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))
@@ -166,10 +168,10 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
         os.kill(control, signal.SIGKILL)
     else:
         os.kill(tree[0], signal.SIGTERM)
-    pinger.pump(_MOVE_SECONDS, lambda: not pinger.due)
+    pinger.pump(_MOVE_SECONDS, lambda: not pinger.outages.due)
     pinger.pump(_AFTER_SECONDS)
-    silences = pinger.silences()
-    missing = len(pinger.due)
+    silences = pinger.outages.silences()
+    missing = len(pinger.outages.due)
     late_seconds = pinger.late_seconds
     log_lines = _log_lines(lab) - log_lines
     if fault == "crash":
@@ -180,7 +182,7 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
     doubles = pinger.doubles
     return Move(
         fault=fault,
-        moved=len(pinger.places) - missing,
+        moved=len(pinger.outages.places) - missing,
         missing=missing,
         median_ms=round(median(silences) * 1000, 1),
         worst_ms=round(max(silences) * 1000, 1),

@@ -64,6 +64,77 @@ _NOWHERE = b""
 _SURVEY = 1  # the identifier of a probe to all nodes; others have 0
 
 
+class Outages:
+    """Measures the outages of the addresses that are expected to leave `old_holder`. No I/O.
+
+    :param places: the indexes of those addresses, which are called the watched addresses.
+    :param last: when each address answered last. `record_answer` updates this list.
+    :param may_be_in_parts: the old holder may release the addresses in batches.
+    """
+
+    def __init__(self, old_holder: bytes, places: list[int], last: list[float], *, may_be_in_parts: bool) -> None:
+        self._old_holder = old_holder
+        self._last = last
+        self._may_be_in_parts = may_be_in_parts
+        self.places = places
+        count = min(len(places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
+        self.sample = [places[number * len(places) // count] for number in range(count)]
+        """The watched addresses that are pinged all the time."""
+        self.begin(monotonic())
+
+    def begin(self, since: float) -> None:
+        """Start measuring at `since`, and forget earlier replies."""
+        count = len(self._last)
+        self._since = since
+        self._left = list(self._last)  # the time of each address's last answer from its old holder
+        self.due = set(self.places)
+        """The watched addresses that have no new holder yet."""
+        self.came = [0.0] * count
+        """The time of each address's first answer from a new holder."""
+        self.gaps = [0.0] * count
+        """The longest time between two answers of each address. It is meaningful only for the sample."""
+
+    def record_answer(self, index: int, holder: bytes, at: float) -> None:
+        """Record an answer from the holder that the client's neighbour table names."""
+        self.gaps[index] = max(self.gaps[index], at - max(self._last[index], self._since))
+        self._last[index] = at
+        if index in self.due:
+            if holder == self._old_holder:
+                self._left[index] = at
+            else:
+                self.came[index] = at
+                self.due.discard(index)
+
+    def silences(self) -> list[float]:
+        """Return the outage of each watched address since `begin`, in seconds.
+
+        The outage of an address that has no new holder lasts until now. If the addresses moved in batches, return only
+        the outages of the sample and of the address that moved last.
+        """
+        if self._may_be_in_parts and not self.due and self._went_in_parts():
+            last = max(self.came) - max(self._left[index] for index in self.places)
+            return [*(self.gaps[index] for index in self.sample), last]
+        now = monotonic()
+        found = list[float]()
+        sampled = iter([*self.sample, len(self._last)])
+        nearest = 0
+        following = next(sampled)
+        for index in self.places:
+            if index == following:
+                nearest = index
+                following = next(sampled)
+            if index == nearest and index not in self.due:
+                found.append(self.gaps[index])
+            else:
+                found.append(max((self.came[index] or now) - max(self._left[nearest], self._since), 0.0))
+        return found
+
+    def _went_in_parts(self) -> bool:
+        """Return whether the old holder went on answering for one address while another missed two probes."""
+        left = [self._left[index] for index in self.sample]
+        return max(left) - min(left) > 2 * TICK_SECONDS * WIDE_SAMPLE / SAMPLED
+
+
 class Pinger:
     """Pings many addresses and records their outages. Created by `open_pinger`.
 
@@ -96,28 +167,15 @@ class Pinger:
 
     def watch_over(self, holder: bytes, *, may_be_in_parts: bool = False) -> None:
         """Watch the addresses of one holder from now on: they are expected to move."""
-        self.old_holder = holder
-        self._may_be_in_parts = may_be_in_parts
-        self.places = [index for index, each in enumerate(self.holders) if each == holder]
-        """The indexes of the watched addresses."""
-        count = min(len(self.places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
-        self.sample = [self.places[number * len(self.places) // count] for number in range(count)]
-        """The watched addresses that are pinged all the time."""
-        self._sampled = cycle(self.sample)
+        places = [index for index, each in enumerate(self.holders) if each == holder]
+        self.outages = Outages(holder, places, self.last, may_be_in_parts=may_be_in_parts)
+        """The measurement of the watched addresses."""
+        self._sampled = cycle(self.outages.sample)
         self.begin(monotonic())
 
     def begin(self, since: float) -> None:
         """Start measuring at `since`, and forget earlier replies."""
-        count = len(self.last)
-        self.since = since
-        self.due = set(self.places)
-        """The watched addresses that have no new holder yet."""
-        self.came = [0.0] * count
-        """The time of each address's first answer from a new holder."""
-        self.left = list(self.last)
-        """The time of each address's last answer from its old holder."""
-        self.gaps = [0.0] * count
-        """The longest time between two answers of each address. It is meaningful only for the sample."""
+        self.outages.begin(since)
         self.doubles: list[float] = []
         """The times at which two nodes answered the same probe."""
         self.open_probes = 0
@@ -149,43 +207,14 @@ class Pinger:
         start = monotonic() - 2 * len(self.last) / SURVEYED * TICK_SECONDS - FORGET_SECONDS
         return sum(last < start for last in self.last)
 
-    def silences(self) -> list[float]:
-        """Return the outage of each watched address since `begin`, in seconds.
-
-        The outage of an address that has no new holder lasts until now. If the addresses moved in batches, return only
-        the outages of the sample and of the address that moved last.
-        """
-        if self._may_be_in_parts and not self.due and self._went_in_parts():
-            last = max(self.came) - max(self.left[index] for index in self.places)
-            return [*(self.gaps[index] for index in self.sample), last]
-        now = monotonic()
-        found = list[float]()
-        sampled = iter([*self.sample, len(self.last)])
-        nearest = 0
-        following = next(sampled)
-        for index in self.places:
-            if index == following:
-                nearest = index
-                following = next(sampled)
-            if index == nearest and index not in self.due:
-                found.append(self.gaps[index])
-            else:
-                found.append(max((self.came[index] or now) - max(self.left[nearest], self.since), 0.0))
-        return found
-
     def close(self) -> None:
         """Close the sockets."""
         for each in self._sockets:
             each.close()
 
-    def _went_in_parts(self) -> bool:
-        """Return whether the old holder went on answering for one address while another missed two probes."""
-        left = [self.left[index] for index in self.sample]
-        return max(left) - min(left) > 2 * TICK_SECONDS * WIDE_SAMPLE / SAMPLED
-
     def _ask(self) -> None:
         self._tick += 1
-        for index in islice(self._sampled, min(SAMPLED, len(self.sample))):
+        for index in islice(self._sampled, min(SAMPLED, len(self.outages.sample))):
             self._send(index)
         for index in islice(self._surveyed, min(SURVEYED, len(self.last))):
             self._sequence = (self._sequence + 1) % 0x4000
@@ -224,7 +253,8 @@ class Pinger:
                 if self.holders[index] != received.holder and at - self.last[index] > FORGET_SECONDS:
                     self.holders[index] = received.holder
             if received.holder == self.holders[index]:
-                self._record_answer(index, received.holder, at)
+                self.outages.record_answer(index, received.holder, at)
+                self.awaited.discard(index)
 
     def _learn(self, index: int, holder: bytes) -> None:
         """If a new host announced the address, update the neighbour table and ping the address at once."""
@@ -232,18 +262,6 @@ class Pinger:
             self.holders[index] = holder
             self.awaited.add(index)
             self._send(index)
-
-    def _record_answer(self, index: int, holder: bytes, at: float) -> None:
-        """Record an answer from the holder that the client's neighbour table names."""
-        self.gaps[index] = max(self.gaps[index], at - max(self.last[index], self.since))
-        self.last[index] = at
-        self.awaited.discard(index)
-        if index in self.due:
-            if holder == self.old_holder:
-                self.left[index] = at
-            else:
-                self.came[index] = at
-                self.due.discard(index)
 
     def _drop_unread(self) -> None:
         for each in self._sockets:
