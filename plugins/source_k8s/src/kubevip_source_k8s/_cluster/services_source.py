@@ -24,7 +24,7 @@ from kubevip_source_k8s._cluster.outages import OutageReports
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
 from kubevip_source_k8s._cluster.scope import Scope
-from kubevip_source_k8s._cluster.status_writer import StatusWriter
+from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.advertising import Advertising
 from kubevip_source_k8s._objects.kept import EndpointIndex
 from kubevip_source_k8s._objects.peers import make_announcer
@@ -118,17 +118,15 @@ class ServicesSource:
         )
         self._why_nobody_leads = why_nobody_leads
         self._advice = Advice(self._publication.send_event)
+        ip_mode = "Proxy" if config.balances else "VIP"
         self._writer = StatusWriter(
-            api,
+            StatusClient(api, ip_mode=ip_mode, source=source_name(config), may_patch=config.may_patch),
             self._service,
             self._names,
             lambda address: cast("tuple[Key, ...]", self._translator.sharers(address)),
-            ip_mode="Proxy" if config.balances else "VIP",
-            source=source_name(config),
             group=settings.group,
             is_pending=self._is_pending,
             rng=rng,
-            may_patch=config.may_patch,
             holder=node if config.write_holder else "",
             is_held_elsewhere=lambda address: address in self._translator.held_elsewhere,
         )
@@ -218,7 +216,7 @@ class ServicesSource:
             "mode": self._config.mode.value,
             "services": len(self._translator),
             "snapshots": self._publication.snapshots,
-            "requests": sum(it.requests for it in reflectors) + self._writer.requests + self._own_node.requests,
+            "requests": sum(it.requests for it in reflectors) + self._writer.client.requests + self._own_node.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
             "problems": [*filter(None, own), *self._publication.problems(old)],
             "api": api,

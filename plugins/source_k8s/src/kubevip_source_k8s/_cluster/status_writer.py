@@ -35,7 +35,7 @@ from kubevip_source_k8s._objects.status import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
     from kubevip import IPAddress, Latest, PersistentMap
@@ -67,228 +67,133 @@ class _Role(enum.Enum):
     ALONE = "alone"
 
 
-class StatusWriter:
-    """Keeps the status of Services up to date.
+class _GroupWatch:
+    """Follows the role of this node in the source's group.
 
-    The node that holds a Service's first address writes the status. When a Service no longer has an address, the leader
-    of the source's group clears the status that kubevip wrote, even after a restart. That group has no leader if no
-    address needs it. Then any node clears the status, but only once for each Service, because a node with a different
-    configuration might keep writing it back.
-
-    Requests are sent one at a time. After a conflict, the writer checks the newer version of the Service. A Service
-    that the server refuses is handed to `retries`, so that it delays no other Service.
-
-    If another machine answers for an address that the cloud provider has just allocated, the writer reports that to the
-    provider in a condition.
-
-    :param service: returns an existing Service, else None.
-    :param services: returns the names of all Services.
-    :param sharers: returns the names of the Services that have an address.
-    :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
-    :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
-    :param group: the group that holds the addresses, except those of externalTrafficPolicy Local. Where it is split,
-        its first subgroup is used.
-    :param is_pending: returns whether a Service's current request may still be missing from the assignments.
-    :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
-    :param holder: this node's name, for the Services whose address it holds alone; "": no Service names its holder.
-    :param is_held_elsewhere: returns whether something else holds an address. Any node writes its status then.
+    :param on_duty: called when this node becomes responsible for clearing statuses.
     """
 
-    def __init__(
-        self,
-        api: Api,
-        service: Callable[[Key], JsonObject | None],
-        services: Callable[[], Iterable[Key]],
-        sharers: Callable[[IPAddress], Iterable[Key]],
-        *,
-        ip_mode: str,
-        source: str,
-        group: str,
-        is_pending: Callable[[Key], bool],
-        rng: Random,
-        may_patch: bool = True,
-        holder: str = "",
-        is_held_elsewhere: Callable[[IPAddress], bool] = lambda address: False,
-    ) -> None:
-        self._api = api
-        self._service = service
-        self._services = services
-        self._is_pending = is_pending
-        self._sharers = sharers
-        self._may_patch = may_patch
-        self._holder = holder
-        self._is_held_elsewhere = is_held_elsewhere
-        self._ip_mode = ip_mode
-        self._source = source
-        self._group = group
-        self._rng = rng
-        self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
+    def __init__(self, name: str, on_duty: Callable[[], None]) -> None:
+        self._name = name
+        self._on_duty = on_duty
+        self.role: _Role = _Role.FOLLOWS
+        self.alone_from = math.inf
+        """When the role becomes ALONE, unless the group appears before."""
+
+    def apply_snapshot(self, snapshot: Snapshot) -> None:
+        """Update the role."""
+        role = self._role_in(snapshot)
+        if role is not self.role and role is not _Role.FOLLOWS:
+            self._on_duty()
+        self.role = role
+
+    def _role_in(self, snapshot: Snapshot) -> _Role:
+        own = (it for it in snapshot.groups if it.name.partition(SUBGROUP)[0] == self._name)
+        group = min(own, key=lambda it: it.name, default=None)
+        if group is not None:
+            self.alone_from = math.inf
+            return _Role.LEADS if group.is_leading else _Role.FOLLOWS
+        if self.role is _Role.ALONE or current_time() >= self.alone_from:
+            self.alone_from = math.inf
+            return _Role.ALONE
+        if self.alone_from == math.inf:
+            self.alone_from = current_time() + NO_LEADER_SECONDS
+        return _Role.FOLLOWS
+
+
+class _LocalAddresses:
+    """Follows the addresses that this node holds, and those that it found in use by another machine.
+
+    :param on_change: called with an address whose Services may need a new status.
+    """
+
+    def __init__(self, on_change: Callable[[IPAddress], None]) -> None:
+        self._on_change = on_change
         self._seen = Snapshot()
         self._held: dict[str, str] = {}  # the group of each virtual IP
-        self._shared_groups: set[str] = set()
-        self._in_use: dict[IPAddress, float] = {}  # when each address is to be reported
         self._checked_at = -math.inf
-        self._role: _Role = _Role.FOLLOWS
-        self._alone_from = math.inf
-        self._cleared: set[Key] = set()
-        self._dirty: dict[Key, None] = {}
-        self._wakeup = Event()
-        self.requests = 0
-        """The number of patches sent."""
-        self.problem = ""
-        """Why no status can be written at present; "" if writing works."""
-        self.retries = Retries(rng)
+        self.shared_groups: set[str] = set()
+        """The groups that several nodes hold at once."""
+        self.in_use: dict[IPAddress, float] = {}
+        """When each address that another machine answers for is to be reported."""
 
-    def set_assigned(self, assigned: PersistentMap[Key, tuple[IPAddress, ...]]) -> None:
-        """Set the addresses that are assigned to each Service."""
-        before = self._assigned
-        self._assigned = assigned
-        if before is None:
-            self.touch(self._services())
-            return
-        self.touch(assigned.changed_since(before))
-        self._wakeup.set()  # the Services that waited for their assignment are among the dirty ones
+    def holds(self, address: IPAddress) -> bool:
+        """Return whether this node holds `address`."""
+        return str(address) in self._held
 
-    async def follow(self, status: Latest[Snapshot]) -> None:
-        """Follow the addresses that this node holds and the groups that it leads, until cancelled."""
-        while True:
-            snapshot = status.value
-            self._apply_snapshot(snapshot)
-            report_at = self._report_in_use()
-            await sleep(GATHER_SECONDS)
-            with move_on_after(min(self._alone_from, report_at) - current_time()):
-                await status.wait_for_change(snapshot)
+    def holds_alone(self, address: IPAddress) -> bool:
+        """Return whether this node holds `address` in a group that has only one holder."""
+        group = self._held.get(str(address))
+        return group is not None and group not in self.shared_groups
 
-    def touch(self, services: Iterable[Key]) -> None:
-        """Mark changed Services to be checked again."""
-        self._dirty.update(dict.fromkeys(services))
-        self._wakeup.set()
-
-    async def run(self) -> None:
-        """Write statuses, until cancelled."""
-        async with create_task_group() as tg:
-            tg.start_soon(self.retries.run, self._retry_service)
-            await self._write_changes()
-
-    async def _write_changes(self) -> None:
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-        while True:
-            await self._wakeup.wait()
-            await sleep(GATHER_SECONDS + (SPREAD_SECONDS * self._rng.random() if self._shared_groups else 0.0))
-            self._wakeup = Event()
-            try:
-                await self._reconcile_all()
-            except ApiError as error:
-                if not self.problem:
-                    log.warning("cannot write the status of Services: %s", error)
-                self.problem = str(error)
-                await sleep(backoff.next(self._rng.random()))
-                self._wakeup.set()
-            else:
-                self.problem = ""
-                backoff.reset()
-
-    def _report_in_use(self) -> float:
-        """Mark the Services whose address has been in use for long enough. Return when the next Service is due."""
-        since = self._checked_at
-        self._checked_at = current_time()
-        for address, due in self._in_use.items():
-            if since < due <= self._checked_at:
-                self.touch(self._sharers(address))
-        return min((due for due in self._in_use.values() if due > self._checked_at), default=math.inf)
-
-    def _apply_snapshot(self, snapshot: Snapshot) -> None:
+    def apply_snapshot(self, snapshot: Snapshot) -> None:
+        """Apply the changes since the previous snapshot."""
         for name, vip in snapshot.vips_since(self._seen).items():
             if vip is None:
                 self._held.pop(name, None)
-                self._in_use = {address: due for address, due in self._in_use.items() if str(address) != name}
+                self.in_use = {address: due for address, due in self.in_use.items() if str(address) != name}
             elif not vip.is_held:
                 self._held.pop(name, None)
                 if vip.health.is_in_use:
-                    self._in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
+                    self.in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
             elif name not in self._held:
                 self._held[name] = vip.group
-                self._in_use.pop(vip.address, None)
-                self.touch(self._sharers(vip.address))
-        self._shared_groups = {it.name for it in snapshot.groups if it.has_many_holders}
-        role = self._role_in(snapshot)
-        if role is not self._role and role is not _Role.FOLLOWS:
-            self.touch(self._services())
+                self.in_use.pop(vip.address, None)
+                self._on_change(vip.address)
+        self.shared_groups = {it.name for it in snapshot.groups if it.has_many_holders}
         self._seen = snapshot
-        self._role = role
 
-    def _role_in(self, snapshot: Snapshot) -> _Role:
-        own = (it for it in snapshot.groups if it.name.partition(SUBGROUP)[0] == self._group)
-        group = min(own, key=lambda it: it.name, default=None)
-        if group is not None:
-            self._alone_from = math.inf
-            return _Role.LEADS if group.is_leading else _Role.FOLLOWS
-        if current_time() >= self._alone_from:
-            self._alone_from = math.inf
-            return _Role.ALONE
-        if self._role is not _Role.ALONE and self._alone_from == math.inf:
-            self._alone_from = current_time() + NO_LEADER_SECONDS
-        return self._role if self._role is _Role.ALONE else _Role.FOLLOWS
+    def report_in_use(self) -> float:
+        """Call `on_change` for the addresses that have been in use for long enough. Return when the next is due."""
+        since = self._checked_at
+        self._checked_at = current_time()
+        for address, due in self.in_use.items():
+            if since < due <= self._checked_at:
+                self._on_change(address)
+        return min((due for due in self.in_use.values() if due > self._checked_at), default=math.inf)
 
-    async def _reconcile_all(self) -> None:
-        for key in list(self._dirty):
-            if (service := self._service(key)) is None:
-                self._dirty.pop(key, None)
-                self._cleared.discard(key)
-            elif self._assigned is None or (key not in self._assigned and self._is_pending(key)):
-                continue  # the assignment will be reported later
-            elif key not in self.retries:
-                del self._dirty[key]
-                try:
-                    await self._reconcile_service(key, service, self._assigned.get(key, ()))
-                except ApiError as error:
-                    if not may_concern_one_object(error):
-                        self._dirty[key] = None
-                        raise
-                    log.warning("cannot write the status of Service %s/%s: %s", *key, error)
-                    self.retries.add(key, error)
 
-    async def _retry_service(self, key: Key) -> None:
-        if (service := self._service(key)) is not None and self._assigned is not None and not self._is_pending(key):
-            await self._reconcile_service(key, service, self._assigned.get(key, ()))
-        self.touch((key,))  # the Service may have changed meanwhile
+class StatusClient:
+    """Sends the requests that change the status of a Service. Each method may raise `ApiError`.
 
-    async def _reconcile_service(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
-        shown = ingress_addresses(service)
-        allocated = allocated_addresses(service).split(",")
-        if in_use := [it for it in addresses if it in self._in_use and it not in shown and str(it) in allocated]:
-            if all(self._in_use[it] <= current_time() for it in in_use):
-                now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
-                await self._send(key, in_use_patch(service, in_use, now), STRATEGIC_MERGE_PATCH)
-        elif addresses and (str(addresses[0]) in self._held or self._is_held_elsewhere(addresses[0])):
-            self._cleared.discard(key)
-            await self._write_addresses(key, service, addresses)
-        elif addresses and set(shown) <= set(addresses):
-            self._cleared.discard(key)
-        elif self._role is _Role.LEADS or (self._role is _Role.ALONE and key not in self._cleared):
-            # Clear it even if a new address is not held yet. The old status would let the Service claim the old address
-            # again.
-            await self._clear(key, service)
+    :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
+    :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
+    :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
+    """
 
-    async def _clear(self, key: Key, service: JsonObject) -> None:
-        if await self._send(key, clearing_patch(service, self._source)) is not None:
-            log.info("status of Service %s/%s: no addresses", *key)
-            self._cleared.add(key)
+    def __init__(self, api: Api, *, ip_mode: str, source: str, may_patch: bool) -> None:
+        self._api = api
+        self._ip_mode = ip_mode
+        self._source = source
+        self._may_patch = may_patch
+        self.requests = 0
+        """The number of patches sent."""
 
-    async def _write_addresses(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
+    async def write_addresses(
+        self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
+    ) -> None:
+        """Write the addresses of a Service, and the name of their holder unless that is ""."""
         if names_address(service):
-            patch = status_patch(service, addresses, self._ip_mode, self._source, self._holder_of(addresses[0]))
+            patch = status_patch(service, addresses, self._ip_mode, self._source, holder)
         else:
             patch = mode_patch(service, self._ip_mode)
-        if (answer := await self._send(key, patch)) is not None:
+        answer = await self._send(key, patch)
+        if answer is not None:
             log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)))
             if not knows_ip_mode(answer):
                 self._ip_mode = ""
 
-    def _holder_of(self, address: IPAddress) -> str:
-        """Return the node name to write as the holder, or "" if several holders would overwrite each other."""
-        group = self._held.get(str(address))
-        return "" if group is None or group in self._shared_groups else self._holder
+    async def write_in_use(self, key: Key, service: JsonObject, addresses: Sequence[IPAddress]) -> None:
+        """Write the condition that tells the cloud provider that another machine answers for `addresses`."""
+        now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
+        await self._send(key, in_use_patch(service, addresses, now), STRATEGIC_MERGE_PATCH)
+
+    async def clear(self, key: Key, service: JsonObject) -> bool:
+        """Remove the status that this source wrote. Return whether the Service was changed."""
+        if await self._send(key, clearing_patch(service, self._source)) is None:
+            return False
+        log.info("status of Service %s/%s: no addresses", *key)
+        return True
 
     async def _send(self, key: Key, patch: JsonObject | None, kind: str = MERGE_PATCH) -> JsonObject | None:
         """Return the Service as it is after the patch; None if nothing was written."""
@@ -309,3 +214,157 @@ class StatusWriter:
         except Invalid as error:
             log.warning("the server refuses the status of Service %s/%s: %s", *key, error)
             return None
+
+
+class StatusWriter:
+    """Keeps the status of Services up to date.
+
+    The node that holds a Service's first address writes the status. When a Service no longer has an address, the leader
+    of the source's group clears the status that kubevip wrote, even after a restart. That group has no leader if no
+    address needs it. Then any node clears the status, but only once for each Service, because a node with a different
+    configuration might keep writing it back.
+
+    Requests are sent one at a time. After a conflict, the writer checks the newer version of the Service. A Service
+    that the server refuses is handed to `retries`, so that it delays no other Service.
+
+    If another machine answers for an address that the cloud provider has just allocated, the writer reports that to the
+    provider in a condition.
+
+    :param service: returns an existing Service, else None.
+    :param services: returns the names of all Services.
+    :param sharers: returns the names of the Services that have an address.
+    :param group: the group that holds the addresses, except those of externalTrafficPolicy Local. Where it is split,
+        its first subgroup is used.
+    :param is_pending: returns whether a Service's current request may still be missing from the assignments.
+    :param holder: this node's name, for the Services whose address it holds alone; "": no Service names its holder.
+    :param is_held_elsewhere: returns whether something else holds an address. Any node writes its status then.
+    """
+
+    def __init__(
+        self,
+        client: StatusClient,
+        service: Callable[[Key], JsonObject | None],
+        services: Callable[[], Iterable[Key]],
+        sharers: Callable[[IPAddress], Iterable[Key]],
+        *,
+        group: str,
+        is_pending: Callable[[Key], bool],
+        rng: Random,
+        holder: str,
+        is_held_elsewhere: Callable[[IPAddress], bool],
+    ) -> None:
+        self.client = client
+        self._service = service
+        self._services = services
+        self._is_pending = is_pending
+        self._holder = holder
+        self._is_held_elsewhere = is_held_elsewhere
+        self._rng = rng
+        self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
+        self._local = _LocalAddresses(on_change=lambda address: self.touch(sharers(address)))
+        self._group = _GroupWatch(group, on_duty=lambda: self.touch(services()))
+        self._cleared: set[Key] = set()
+        self._dirty: dict[Key, None] = {}
+        self._wakeup = Event()
+        self.problem = ""
+        """Why no status can be written at present; "" if writing works."""
+        self.retries = Retries(rng)
+
+    def set_assigned(self, assigned: PersistentMap[Key, tuple[IPAddress, ...]]) -> None:
+        """Set the addresses that are assigned to each Service."""
+        before = self._assigned
+        self._assigned = assigned
+        if before is None:
+            self.touch(self._services())
+            return
+        self.touch(assigned.changed_since(before))
+        self._wakeup.set()  # the Services that waited for their assignment are among the dirty ones
+
+    async def follow(self, status: Latest[Snapshot]) -> None:
+        """Follow the addresses that this node holds and the groups that it leads, until cancelled."""
+        while True:
+            snapshot = status.value
+            self._local.apply_snapshot(snapshot)
+            self._group.apply_snapshot(snapshot)
+            report_at = self._local.report_in_use()
+            await sleep(GATHER_SECONDS)
+            with move_on_after(min(self._group.alone_from, report_at) - current_time()):
+                await status.wait_for_change(snapshot)
+
+    def touch(self, services: Iterable[Key]) -> None:
+        """Mark changed Services to be checked again."""
+        self._dirty.update(dict.fromkeys(services))
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """Write statuses, until cancelled."""
+        async with create_task_group() as tg:
+            tg.start_soon(self.retries.run, self._retry_service)
+            await self._write_changes()
+
+    async def _write_changes(self) -> None:
+        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        while True:
+            await self._wakeup.wait()
+            spread_seconds = SPREAD_SECONDS * self._rng.random() if self._local.shared_groups else 0.0
+            await sleep(GATHER_SECONDS + spread_seconds)
+            self._wakeup = Event()
+            try:
+                await self._reconcile_all()
+            except ApiError as error:
+                if not self.problem:
+                    log.warning("cannot write the status of Services: %s", error)
+                self.problem = str(error)
+                await sleep(backoff.next(self._rng.random()))
+                self._wakeup.set()
+            else:
+                self.problem = ""
+                backoff.reset()
+
+    async def _reconcile_all(self) -> None:
+        for key in list(self._dirty):
+            service = self._service(key)
+            if service is None:
+                self._dirty.pop(key, None)
+                self._cleared.discard(key)
+            elif self._assigned is None or (key not in self._assigned and self._is_pending(key)):
+                continue  # the assignment will be reported later
+            elif key not in self.retries:
+                del self._dirty[key]
+                try:
+                    await self._reconcile_service(key, service, self._assigned.get(key, ()))
+                except ApiError as error:
+                    if not may_concern_one_object(error):
+                        self._dirty[key] = None
+                        raise
+                    log.warning("cannot write the status of Service %s/%s: %s", *key, error)
+                    self.retries.add(key, error)
+
+    async def _retry_service(self, key: Key) -> None:
+        service = self._service(key)
+        if service is not None and self._assigned is not None and not self._is_pending(key):
+            await self._reconcile_service(key, service, self._assigned.get(key, ()))
+        self.touch((key,))  # the Service may have changed meanwhile
+
+    async def _reconcile_service(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
+        shown = ingress_addresses(service)
+        allocated = allocated_addresses(service).split(",")
+        due_at = self._local.in_use
+        in_use = [it for it in addresses if it in due_at and it not in shown and str(it) in allocated]
+        role = self._group.role
+        if in_use:
+            if all(due_at[it] <= current_time() for it in in_use):
+                await self.client.write_in_use(key, service, in_use)
+        elif addresses and (self._local.holds(addresses[0]) or self._is_held_elsewhere(addresses[0])):
+            self._cleared.discard(key)
+            # Several holders would overwrite each other's name.
+            holder = self._holder if self._local.holds_alone(addresses[0]) else ""
+            await self.client.write_addresses(key, service, addresses, holder)
+        elif addresses and set(shown) <= set(addresses):
+            self._cleared.discard(key)
+        elif role is _Role.LEADS or (role is _Role.ALONE and key not in self._cleared):
+            # Clear it even if a new address is not held yet. The old status would let the Service claim the old address
+            # again.
+            is_cleared = await self.client.clear(key, service)
+            if is_cleared:
+                self._cleared.add(key)
