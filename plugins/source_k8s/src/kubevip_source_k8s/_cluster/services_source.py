@@ -14,20 +14,17 @@ from anyio import create_task_group, sleep
 from anyio.lowlevel import checkpoint
 
 from kubevip import Snapshot
-from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, PoolMaps, Reflector
-from kubevip_k8s.pools import labels_of
+from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
+from kubevip_source_k8s._cluster.bgp_settings import BgpSettings
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
-from kubevip_source_k8s._cluster.node_labels import NodeLabels
 from kubevip_source_k8s._cluster.outages import OutageReports
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
 from kubevip_source_k8s._cluster.scope import Scope
 from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
-from kubevip_source_k8s._objects.advertising import Advertising
 from kubevip_source_k8s._objects.kept import EndpointIndex
-from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
 from kubevip_source_k8s._objects.settings import make_settings, source_name
 from kubevip_source_k8s._objects.translation.translator import Translator
@@ -39,7 +36,6 @@ if TYPE_CHECKING:
     from kubevip import Feed, IPAddress, Latest, Machine, PersistentMap
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
-    from kubevip_k8s.pools import Pools
     from kubevip_source_k8s._cluster.disk_cache import DiskCache
     from kubevip_source_k8s._config import K8sSourceConfig, Share
     from kubevip_source_k8s._objects.kept import EndpointList
@@ -142,16 +138,9 @@ class ServicesSource:
             on_change=self._on_drain,
             annotation_prefix=config.peer_annotations,
         )
-        self._peer_problems: Sequence[str] = ()
-        self._pools: Pools | None = None
-        self._node_labels = NodeLabels(api, rng)
-        self._pool_maps: PoolMaps | None = None
-        if config.pools is not None:
-            self._pool_maps = PoolMaps(
-                api, config.pools, rng, disk_cache.recall if disk_cache is not None else lambda _: None
-            )
+        self._bgp = BgpSettings(api, config, self._translator, rng, disk_cache)
         self._translator.knows_endpoints = lambda: all(it.has_endpoints.value for it in self._scopes)
-        self._update_announcer()
+        self._update_bgp()
 
     async def run(self, feed: Feed) -> None:
         """Publish the Services' addresses and listeners, now and after each change, until cancelled."""
@@ -166,11 +155,9 @@ class ServicesSource:
                 tg.start_soon(
                     self._former.run, partial(self._election_is_open, feed.status), self._drain.wait_until_allowed
                 )
-            if self._pool_maps is not None:
-                reflectors += self._pool_maps.reflectors
-                tg.start_soon(self._pool_maps.run, self._on_pools)
-                tg.start_soon(self._node_labels.run, self._on_node_labels)
-            if self._config.drain_when or self._needs_labels:
+            reflectors += self._bgp.reflectors
+            tg.start_soon(self._bgp.run, self._on_bgp_settings)
+            if self._config.drain_when or self._bgp.needs_own_node:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
             if self._config.share is not None and self._config.share.group is not None:
@@ -200,7 +187,7 @@ class ServicesSource:
     def status(self) -> Mapping[str, object]:
         """Return the source's fields for `kubevip status`."""
         reflectors = [reflector for scope in self._scopes for reflector in scope.reflectors]
-        reflectors += self._pool_maps.reflectors if self._pool_maps is not None else ()
+        reflectors += self._bgp.reflectors
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
         former = self._former.problem if self._former is not None else ""
@@ -208,7 +195,7 @@ class ServicesSource:
             self._own_node.problem,
             self._drain.problem,
             former,
-            *self._peer_problems,
+            *self._bgp.problems,
             *self._writer.retries.problems,
         )
         reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
@@ -238,13 +225,9 @@ class ServicesSource:
         service = self._service((namespace, name)) if owner.startswith(OWNER) else None
         return (service, SERVICES.kind) if service is not None else None
 
-    @property
-    def _needs_labels(self) -> bool:
-        return self._config.bgp is not None or self._pool_maps is not None
-
     def _is_ready(self) -> bool:
         """Return whether every readable collection has been listed once, and some Services could be listed."""
-        if (self._needs_labels and not self._drain.is_read) or (self._pool_maps is not None and self._pools is None):
+        if (self._bgp.needs_own_node and not self._drain.is_read) or not self._bgp.is_read:
             return False
         if not self._drain.is_known or (self._former is not None and not self._former.is_known):
             return False
@@ -289,7 +272,8 @@ class ServicesSource:
                     found[name] = vip.address
                 else:
                     found.pop(name, None)
-            if (addresses := frozenset((*share.addresses, *found.values()))) != self._translator.held_elsewhere:
+            addresses = frozenset((*share.addresses, *found.values()))
+            if addresses != self._translator.held_elsewhere:
                 self._translator.set_held_elsewhere(addresses)
                 self._publication.touch()
                 self._writer.touch(cast("Key", key) for it in addresses for key in self._translator.sharers(it))
@@ -318,7 +302,8 @@ class ServicesSource:
         """Report the collections that may not be read, also to the Services that wait for them."""
         self._publication.set_other_problems(tuple(problem for scope in self._scopes for problem in scope.problems()))
         for scope in self._scopes:
-            if why := scope.endpoints_refusal:
+            why = scope.endpoints_refusal
+            if why:
                 for request in islice(scope.waiting.values(), EVENT_BURST):
                     self._publication.send_event(request.owner, "LeftOut", f"its endpoints cannot be read: {why}")
 
@@ -344,30 +329,18 @@ class ServicesSource:
         is_drained = bool(drain.reason.value) and not drain.is_last_choice
         self._translator.set_drained(is_drained, drain.ban, is_last_choice=drain.is_last_choice)
         self._schedule_save()
-        self._update_announcer()
+        self._update_bgp()
         self._publication.touch()
 
-    def _on_pools(self, pools: Pools) -> None:
-        self._pools = pools
-        self._schedule_save()
-        self._on_node_labels()
-
-    def _on_node_labels(self) -> None:
-        self._update_announcer()
+    def _on_bgp_settings(self) -> None:
+        self._update_bgp()
         self._publication.touch()
 
-    def _update_announcer(self) -> None:
-        """Apply the Node's labels and annotations, and the pools: they choose the peers and the advertisements."""
-        labels = labels_of(self._drain.own, "labels")
-        annotations = labels_of(self._drain.own, "annotations")
-        advertising = Advertising()
-        if self._pools is not None:
-            advertising = Advertising(pools=self._pools, labels=labels, nodes=self._node_labels.needed_for(self._pools))
-        self._translator.set_advertising(advertising)
-        for scope in self._scopes if self._translator.uses_bgp else ():
-            scope.needs_endpoints.set(True)
-        announcer, self._peer_problems = make_announcer(self._config, labels, annotations, advertising.peers)
-        self._translator.announcers = (announcer,) if self._config.bgp is not None or advertising.peers else ()
+    def _update_bgp(self) -> None:
+        self._bgp.update(self._drain.own)
+        if self._translator.uses_bgp:
+            for scope in self._scopes:
+                scope.needs_endpoints.set(True)
 
     def _schedule_save(self) -> None:
         if self._disk_cache is not None:
