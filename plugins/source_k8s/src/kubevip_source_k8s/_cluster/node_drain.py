@@ -13,7 +13,7 @@ from kubevip_k8s import NODES, Reflector
 from kubevip_k8s.fields import inner, objects
 from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
 from kubevip_source_k8s._config import NodeState
-from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban
+from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban, DrainReason
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -30,9 +30,6 @@ MOVE_SECONDS = 3.0
 
 #: The condition that a network plugin or a cloud sets while Pods on a node cannot be reached.
 _NO_NETWORK = "NetworkUnavailable"
-
-_WITHOUT_NETWORK = "without network"
-_MILD_REASONS = (NodeState.CORDONED.value, _WITHOUT_NETWORK)
 
 
 def _kept(node: JsonObject) -> JsonObject:
@@ -54,9 +51,7 @@ def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
 class NodeDrain:
     """Tracks why this node is drained, and calls `on_change` when `reason`, `ban` or `own` changes.
 
-    `reason` is one of `states`, "deleted", "without network" or "". A node that is cordoned or has no network only
-    becomes the last choice, because its Pods may still be the only Pods of a Service.
-
+    :param states: the states that drain the node. A node that is deleted or has no network is always drained.
     :param is_last_resort: a drained node still holds the addresses that no other node can hold, so there is never a
         `ban`. The exclusion label then applies only while some node lacks it. Otherwise it would drain every node of a
         cluster that has only control-plane nodes.
@@ -75,7 +70,7 @@ class NodeDrain:
         on_change: Callable[[], None],
         annotation_prefix: str | None = None,
     ) -> None:
-        self.reason = Latest("")
+        self.reason = Latest(DrainReason.NONE)
         self.ban: Ban | None = None
         self.own: JsonObject = {}
         """The "labels" and "annotations" of this node, as they were last known."""
@@ -103,11 +98,6 @@ class NodeDrain:
         return f"{what} no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
-    def is_last_choice(self) -> bool:
-        """Whether `reason` only makes this node the last choice."""
-        return self.reason.value in _MILD_REASONS
-
-    @property
     def is_known(self) -> bool:
         """Whether the `ban` is decided, or the API does not answer."""
         return self._is_last_resort or self.is_read
@@ -119,7 +109,7 @@ class NodeDrain:
 
     async def wait_until_allowed(self) -> None:
         """Return when this node may hold addresses."""
-        await self.reason.wait_until(lambda reason: self._is_last_resort or reason in ("", *_MILD_REASONS))
+        await self.reason.wait_until(lambda reason: self._is_last_resort or not reason.is_severe)
 
     async def run(self) -> None:
         """Follow this Node until cancelled, and all Nodes once this one is drained."""
@@ -132,14 +122,15 @@ class NodeDrain:
 
     async def _ban_when_moved(self) -> None:
         while True:
-            await self.reason.wait_until(lambda reason: reason not in ("", *_MILD_REASONS))
+            await self.reason.wait_until(lambda reason: reason.is_severe)
             with move_on_after(MOVE_SECONDS):
                 await self.wait_until_allowed()
             self._update_ban()
             await self.wait_until_allowed()
 
     def _on_nodes(self, changes: Sequence[Change[JsonObject]]) -> None:
-        if (own := next(iter(self._own.objects.values()), self.own)) != self.own:
+        own = next(iter(self._own.objects.values()), self.own)
+        if own != self.own:
             self.own = own
             self._on_change()
         reason = self._find_reason()
@@ -149,9 +140,9 @@ class NodeDrain:
             self._update_ban()
         self._was_listed |= bool(self._own.objects)
 
-    def _find_reason(self) -> str:
+    def _find_reason(self) -> DrainReason:
         if self._was_listed and not self._own.objects:
-            return "deleted"
+            return DrainReason.DELETED
         found = [state for own in self._own.objects.values() for state in self._states if own.get(state.value)]
         found.sort(key=lambda state: state is not NodeState.EXCLUDED)
         if NodeState.EXCLUDED in found:
@@ -161,16 +152,17 @@ class NodeDrain:
             found = [state for state in found if state is not NodeState.EXCLUDED]
         lacks_network = any(own.get(_NO_NETWORK) for own in self._own.objects.values())
         if found:
-            return found[0].value
-        return _WITHOUT_NETWORK if lacks_network else ""
+            return DrainReason[found[0].name]
+        return DrainReason.WITHOUT_NETWORK if lacks_network else DrainReason.NONE
 
-    def _set_reason(self, reason: str) -> None:
-        if reason:
-            is_mild = self._is_last_resort or reason in _MILD_REASONS
+    def _set_reason(self, reason: DrainReason) -> None:
+        if reason is not DrainReason.NONE:
+            is_mild = self._is_last_resort or reason.is_mild
             held = "only addresses that no other node can hold" if is_mild else "no addresses"
-            log.info("node %s is %s: it holds %s", self._node, reason, held)
+            log.info("node %s is %s: it holds %s", self._node, reason.value, held)
         else:
-            log.info("node %s is no longer %s: it holds addresses again", self._node, self.reason.value)
+            before = self.reason.value
+            log.info("node %s is no longer %s: it holds addresses again", self._node, before.value)
         self.reason.set(reason)
         self._on_change()
         if self._disk_cache is not None:
@@ -178,7 +170,7 @@ class NodeDrain:
 
     def _update_ban(self) -> None:
         ban = None
-        if self.reason.value and not self._is_last_resort and not self.is_last_choice:
+        if self.reason.value.is_severe and not self._is_last_resort:
             nodes = self._all.objects.items()
             others = frozenset(name for (_, name), it in nodes if not it.get(NodeState.EXCLUDED.value))
             ban = Ban(node=self._node, reason=self.reason.value, others=others if self._all.synced.value else None)

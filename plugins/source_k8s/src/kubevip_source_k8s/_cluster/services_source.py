@@ -199,6 +199,7 @@ class ServicesSource:
             *self._writer.retries.problems,
         )
         reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
+        drain_reason = self._drain.reason.value
         return {
             "mode": self._config.mode.value,
             "services": len(self._translator),
@@ -209,7 +210,7 @@ class ServicesSource:
             "api": api,
             "unready": "" if self._publication.snapshots else api or "has not read the Services yet",
             "waits_for_kube_vip": self._former is not None and self._former.may_be_kube_vips,
-            "drained": self._drain.reason.value,
+            "drained": drain_reason.value,
             "events_dropped": self._event_writer.dropped,
         }
 
@@ -325,9 +326,8 @@ class ServicesSource:
         self._publication.touch()
 
     def _on_drain(self) -> None:
-        drain = self._drain
-        is_drained = bool(drain.reason.value) and not drain.is_last_choice
-        self._translator.set_drained(is_drained, drain.ban, is_last_choice=drain.is_last_choice)
+        reason = self._drain.reason.value
+        self._translator.set_drained(reason.is_severe, self._drain.ban, is_last_choice=reason.is_mild)
         self._schedule_save()
         self._update_bgp()
         self._publication.touch()

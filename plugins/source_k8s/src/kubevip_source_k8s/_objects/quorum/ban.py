@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -17,12 +18,32 @@ EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
 
+class DrainReason(enum.Enum):
+    """Why a node is drained. The values appear in the status and in the log."""
+
+    NONE = ""
+    CORDONED = "cordoned"
+    WITHOUT_NETWORK = "without network"
+    EXCLUDED = "excluded"
+    DELETED = "deleted"
+
+    @property
+    def is_mild(self) -> bool:
+        """Whether the node only becomes the last choice, because its Pods may still be the only Pods of a Service."""
+        return self in (DrainReason.CORDONED, DrainReason.WITHOUT_NETWORK)
+
+    @property
+    def is_severe(self) -> bool:
+        """Whether the node has to give up its addresses, even if no other node can hold them."""
+        return self in (DrainReason.EXCLUDED, DrainReason.DELETED)
+
+
 @frozen(kw_only=True)
 class Ban:
     """`node` may hold no address because of `reason`. The nodes in `others` may. None means they are not known yet."""
 
     node: str
-    reason: str
+    reason: DrainReason
     others: frozenset[str] | None
 
     def explain(self, candidates: Collection[str] | None) -> str:
@@ -30,7 +51,7 @@ class Ban:
 
         :param candidates: the nodes with its endpoints, for externalTrafficPolicy Local; None: any node would do.
         """
-        if self.others is None or self.reason != "excluded":
+        if self.others is None or self.reason is not DrainReason.EXCLUDED:
             return ""
         if candidates is None:
             has_no_holder = not self.others
