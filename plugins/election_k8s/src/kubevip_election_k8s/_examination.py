@@ -8,7 +8,7 @@ from anyio import current_time
 
 from kubevip import Finding
 from kubevip_election_k8s._config import LeaseConfig
-from kubevip_election_k8s._election.elector import VERBS
+from kubevip_election_k8s._election.client import VERBS
 from kubevip_election_k8s._election.instance import open_configured_api
 from kubevip_election_k8s._lease.record import read_record
 from kubevip_k8s import LEASES, ApiError, Forbidden, NoAccess, NotFound, Unauthorized

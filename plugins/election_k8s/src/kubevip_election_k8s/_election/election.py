@@ -15,6 +15,7 @@ from kubevip import Candidacy, Host
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._config import LeaseConfig, Scope
 from kubevip_election_k8s._election.cleanup_action import Access, CleanupAction
+from kubevip_election_k8s._election.client import LeaseClient
 from kubevip_election_k8s._election.drained import DrainedAnnotation
 from kubevip_election_k8s._election.elector import Elector
 from kubevip_election_k8s._election.groups import Clock
@@ -256,16 +257,15 @@ class LeaseElection:
 
     def _elector_of(self, lease: LeaseName) -> Elector:
         key = self._key(lease)
-        if (found := self._electors.get(key)) is not None:
-            return found
+        if key in self._electors:
+            return self._electors[key]
+        labels = {SCOPE_LABEL: scope_label(self._lease)} if self._scope is Scope.SERVICE else {}
         elector = self._electors[key] = Elector(
-            lease,
+            LeaseClient(self._api, lease, labels),
             Candidate(self._identity, self._timing, self._watch.absent_since(key)),
-            self._api,
             node=self._node,
             clock=self._clock,
             rng=self._rng,
-            labels={SCOPE_LABEL: scope_label(self._lease)} if self._scope is Scope.SERVICE else {},
             last_terms=self._last_terms,
             update_cleanup=self.cleanup.set,
             limiter=self._limiter,

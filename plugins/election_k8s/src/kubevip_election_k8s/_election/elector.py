@@ -13,25 +13,22 @@ from random import Random
 from anyio import CancelScope, fail_after, get_cancelled_exc_class, move_on_after
 from attrs import evolve
 
-from kubevip import Candidacy, Cause, Latest
+from kubevip import Candidacy, Latest
 from kubevip.errors import ElectionError
+from kubevip_election_k8s._election.cause import CauseTracker
+from kubevip_election_k8s._election.client import LeaseClient
 from kubevip_election_k8s._election.groups import Candidacies, Clock, GroupReport
 from kubevip_election_k8s._election.rate_limit import RateLimiter
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Read, Wait, Write
-from kubevip_election_k8s._lease.record import with_annotations, with_labels, write_record
-from kubevip_election_k8s._lease.transfer import Transfer, read_move_request
+from kubevip_election_k8s._lease.transfer import Transfer
 from kubevip_k8s import (
-    LEASES,
     AlreadyExists,
-    Api,
     ApiError,
     Conflict,
-    Forbidden,
     JsonObject,
     NotFound,
     Refused,
     TooManyRequests,
-    Unauthorized,
 )
 from kubevip_k8s.leases import LeaseName
 from kubevip_netfilter.clock import in_loop_time
@@ -51,23 +48,18 @@ LESS_FIT_SECONDS = 0.2
 PREFERENCE_SECONDS = 0.05
 FURTHEST_RANK = 4
 
-#: The RBAC verbs that kubevip needs on Leases.
-VERBS = "get, list, watch, create, update and patch"
-
 
 class Elector:
     """Competes for one Lease while a group needs it."""
 
     def __init__(
         self,
-        lease: LeaseName,
+        client: LeaseClient,
         candidate: Candidate,
-        api: Api,
         *,
         node: str,
         clock: Clock,
         rng: Random,
-        labels: dict[str, str],
         last_terms: MutableMapping[str, int],
         update_cleanup: Callable[[LeaseName, int | None], None],
         limiter: RateLimiter,
@@ -75,20 +67,17 @@ class Elector:
     ) -> None:
         """Store the arguments. Nothing happens before `run`.
 
-        :param labels: added to the Lease with every write, even if another elector created the Lease.
         :param last_terms: the last term that this process has reported for each group.
         :param update_cleanup: tells the cleanup action the `leaseTransitions` of the Lease while it is ours, else None.
         :param limiter: shared by the electors of a process.
         :param is_alone: returns whether no other elector has a problem, so that a common problem is logged only once.
         """
-        self.lease = lease
+        self.lease = client.lease
         self.candidate = candidate
         self.problem = ""
-        self._node = node
-        self._api = api
+        self._client = client
         self._clock = clock
         self._rng = rng
-        self._labels = labels
         self._update_cleanup = update_cleanup
         self._limiter = limiter
         self._is_alone = is_alone
@@ -98,8 +87,7 @@ class Elector:
         self._changes: Latest[object] = Latest(None)
         self._is_inactive = Latest(True)
         self._campaign_scope: CancelScope | None = None
-        self._cause: Cause | None = None
-        self._before: str | None = None  # the previous holder's node
+        self._cause = CauseTracker(candidate, node, clock)
         self._refused_until = -math.inf  # the rate limiter refused the Lease
         self._drawn_for = -math.inf
         self._spread_seconds = 0.0
@@ -122,7 +110,7 @@ class Elector:
         time.
         """
         mine = GroupReport(candidacy)
-        cause = self._cause  # a group that is added later did not suffer the outage
+        cause = self._cause.latest  # a group that is added later did not suffer the outage
         self._candidacies.add(mine, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
         self._is_inactive.set(False)
         self._count.set(len(self._candidacies))
@@ -258,9 +246,9 @@ class Elector:
     def _note_before(self, decision: Write, now: float) -> None:
         """Record why the Lease is written, and update the cleanup action. Call this before sending the request."""
         if decision.acquires:
-            self._note_cause(now)
+            self._cause.note_acquisition(now)
         elif decision.holds and not self.candidate.holds(now):
-            self._note_return(now)
+            self._cause.note_return(now)
         if decision.holds:
             self._update_cleanup(self.lease, decision.record.transitions)
 
@@ -278,7 +266,7 @@ class Elector:
         sent_at = self._clock.now()
         problem = ""
         try:
-            lease = await self._send(decision)
+            lease = await self._client.send(decision)
         except get_cancelled_exc_class():
             candidate.apply_cancelled()
             raise
@@ -286,12 +274,12 @@ class Elector:
             candidate.apply_conflict(self._clock.now(), self._draw_jitter())
         except NotFound as error:
             if isinstance(decision, Write) and decision.lease is None:
-                problem = self._explain(error)  # the namespace is missing, not the Lease
+                problem = self._client.explain(error)  # the namespace is missing, not the Lease
                 candidate.apply_failure(self._clock.now(), self._draw_jitter(), is_uncertain=False)
             else:
                 candidate.apply_read(None, self._clock.now())
         except ApiError as error:
-            problem = self._explain(error)
+            problem = self._client.explain(error)
             asked = error.retry_after_seconds if isinstance(error, TooManyRequests) else None
             is_certain = isinstance(error, Refused) and error.status < 500
             candidate.apply_failure(
@@ -304,36 +292,13 @@ class Elector:
                 candidate.apply_written(lease, sent_at, self._clock.now())
         return problem
 
-    async def _send(self, decision: Read | Write) -> JsonObject:
-        namespace = self.lease.namespace
-        name = self.lease.name
-        seconds = decision.timeout_seconds
-        if isinstance(decision, Read):
-            return await self._api.request("GET", LEASES.path(namespace, name), timeout_seconds=seconds)
-        if decision.lease is None:
-            fresh = {
-                "apiVersion": LEASES.api_version,
-                "kind": LEASES.kind,
-                "metadata": {"name": name, "namespace": namespace, "labels": self._labels},
-            }
-            body = write_record(fresh, decision.record)
-            return await self._api.request("POST", LEASES.path(namespace), body=body, timeout_seconds=seconds)
-        body = with_labels(write_record(decision.lease, decision.record), self._labels)
-        if decision.annotations:
-            body = with_annotations(body, decision.annotations)
-        return await self._api.request("PUT", LEASES.path(namespace, name), body=body, timeout_seconds=seconds)
-
-    def _explain(self, error: ApiError) -> str:
-        if isinstance(error, Unauthorized):
-            return f"{error}; the token or certificate has expired, or is for another cluster"
-        if isinstance(error, Forbidden):
-            return f"{error}; kubevip needs the rights to {VERBS} leases in namespace {self.lease.namespace}"
-        return str(error)
-
     def _delay_seconds(self) -> float:
         """Return how long this node lets others go first."""
         seen = self.candidate.seen
-        if seen is None or not self._candidacies or (is_successor := self._transfer.is_successor(seen)):
+        if seen is None or not self._candidacies:
+            return 0.0
+        is_successor = self._transfer.is_successor(seen)
+        if is_successor:
             return 0.0
         if seen.since != self._drawn_for:
             self._drawn_for = seen.since
@@ -352,56 +317,9 @@ class Elector:
     def _draw_jitter(self) -> float:
         return self._rng.uniform(0.5, 1.0)
 
-    def _note_cause(self, now: float) -> None:
-        seen = self.candidate.seen
-        before = self._before
-        stood_at = in_loop_time(now, self._clock.now)
-        if seen is None or seen.record is None or before is None:
-            self._cause = Cause(why="first", kind="first", stood_at=stood_at)
-            return
-        request = read_move_request(seen)
-        if before == self._node and seen.holder:
-            kind = "restarted"
-            why = "restarted"
-        elif before == self._node:
-            kind = "returned"
-            why = "nobody else took it"
-        elif seen.holder:
-            kind = "lost"
-            why = f"{before} is silent"
-        elif request.is_of_drain:
-            kind = "drained"
-            why = f"{before} was drained"
-        elif request.fitness is not None:
-            kind = "unfit"
-            why = f"{before} is unfit"
-        elif request.to == self._node:  # by `kubevip move`, or by `failBack`
-            kind = "moved"
-            why = f"{before} handed it over on request"
-        else:
-            kind = "stopped"
-            why = f"{before} let go"
-        self._cause = Cause(
-            why=why,
-            kind=kind,
-            silent_since=in_loop_time(seen.since, self._clock.now),
-            stood_at=stood_at,
-            may_be_fault=kind == "stopped",  # after a crash the keeper releases the Lease in the same way
-        )
-
-    def _note_return(self, now: float) -> None:
-        """Record the cause when this node leads again, after it renewed too late but no other node took the Lease."""
-        until = self.candidate.valid_until
-        if math.isfinite(until):
-            silent_since = in_loop_time(until, self._clock.now)
-            stood_at = in_loop_time(now, self._clock.now)
-            self._cause = Cause(
-                why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
-            )
-
     def _report(self, now: float) -> None:
-        self._before = self.candidate.holder_node or self._before
+        self._cause.note_holder()
         seen = self.candidate.seen
         if seen is not None and seen.record is not None and seen.holder and not self.candidate.is_ours:
             self._candidacies.follows_foreign = seen.record.is_foreign
-        self._candidacies.report_all(now, self._cause)
+        self._candidacies.report_all(now, self._cause.latest)
