@@ -34,7 +34,7 @@ from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.bird import ROUTER_ADDRESS, open_router
 from kubevip_lab._subjects.etcd_server import open_etcd_server
 from kubevip_lab._subjects.keepalived import USUAL_SECONDS, prepare_keepalived
-from kubevip_lab._subjects.kubevip import THIS_INSTALLATION, prepare_kubevip
+from kubevip_lab._subjects.kubevip import THIS_INSTALLATION, Store, prepare_kubevip
 from kubevip_lab._subjects.nginx import open_nginx
 from kubevip_lab._subjects.peers import PEERS
 
@@ -268,8 +268,7 @@ def _lab(
             config,
             timing,
             is_insecure=args.insecure,
-            kubeconfig=kubeconfig,
-            etcd=etcd,
+            store=Store(kubeconfig=kubeconfig, etcd=etcd),
             program=(earlier,) if earlier else THIS_INSTALLATION,
         )
 

@@ -125,9 +125,9 @@ def measure_many(
         show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
-            if problem := _ended(lab) or (
-                f"{len(pinger.outages.due)} addresses are held by no node" if pinger.outages.due else ""
-            ):
+            unheld = len(pinger.outages.due)
+            problem = _ended(lab) or (f"{unheld} addresses are held by no node" if unheld else "")
+            if problem:
                 raise KubevipError(f"{problem}{busy_note()}")
             _wait_until_ready(lab, show, pinger, timeout)
             case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))

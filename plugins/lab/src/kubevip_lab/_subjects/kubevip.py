@@ -65,6 +65,25 @@ class Counters:
 
 
 @frozen(kw_only=True)
+class Store:
+    """The server through which the nodes elect, if there is one: the API server's kubeconfig, or etcd's URL."""
+
+    kubeconfig: Path | None = None
+    etcd: str | None = None
+
+    def choose_election(self, plan: Plan) -> str:
+        """Return the name of the election that the nodes use."""
+        if self.kubeconfig is not None:
+            return "k8s"
+        if self.etcd is not None:
+            return "etcd"
+        return "vrrp" if plan.uses_vrrp else "raft"
+
+
+_NO_STORE = Store()
+
+
+@frozen(kw_only=True)
 class Setup:
     """How the nodes are installed; see `prepare_kubevip`. `keys` has a certificate directory for each node."""
 
@@ -75,8 +94,7 @@ class Setup:
     config: Path | None
     timing: str
     keys: Path | None
-    kubeconfig: Path | None
-    etcd: str | None
+    store: Store
 
     def write_file(self, plan: Plan, node: str) -> Path:
         """Write a node's configuration, so that a running daemon never reads half of it; return its path."""
@@ -87,7 +105,7 @@ class Setup:
         if self.form == "original" and self.election == "raft" and nginx is None:
             draft.write_text(original_file(plan, node, pki))
         else:
-            draft.write_text(native_file(plan, self.timing, pki, self.kubeconfig, self.etcd, nginx))
+            draft.write_text(native_file(plan, self.timing, pki, self.store, nginx))
         return draft.replace(self.directory / f"{node}.yaml")
 
     def add_keys(self, node: str) -> None:
@@ -231,22 +249,19 @@ def prepare_kubevip(
     timing: str = "default",
     *,
     is_insecure: bool = False,
-    kubeconfig: Path | None = None,
-    etcd: str | None = None,
+    store: Store = _NO_STORE,
     program: tuple[str, ...] = THIS_INSTALLATION,
 ) -> Kubevip:
     """Write the nodes' configuration below `directory`, and return the subject without starting it.
 
-    The nodes elect by a Lease if `kubeconfig` is given, and through etcd if the URL `etcd` is given. Otherwise they use
-    raft, or VRRP if the plan says so.
-
     :param config: a configuration for all nodes instead of the generated ones. It must name its own certificates.
     :param timing: raft's timing profile. Only the native format supports it.
     :param is_insecure: run raft without TLS. By default, certificates are created for this run.
+    :param store: the server through which the nodes elect. Without one they use raft, or VRRP if the plan says so.
     :param program: the `kubevip` command that the nodes run.
     :raises KubevipError: the certificates cannot be created.
     """
-    election = _choose_election(plan, kubeconfig, etcd)
+    election = store.choose_election(plan)
     speaks_raft = config is None and election == "raft" and len(plan.nodes) > 1
     setup = Setup(
         directory=directory,
@@ -256,8 +271,7 @@ def prepare_kubevip(
         config=config,
         timing=timing,
         keys=make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None,
-        kubeconfig=kubeconfig,
-        etcd=etcd,
+        store=store,
     )
     subject = Kubevip(services=plan.services, listeners=plan.services if plan.balances_services else 0, setup=setup)
     for node in plan.nodes:
@@ -267,14 +281,6 @@ def prepare_kubevip(
         subject.state[node].mkdir(mode=0o700, exist_ok=True)
         subject.daemons[node] = setup.make_daemon(plan, network.hosts[node], program)
     return subject
-
-
-def _choose_election(plan: Plan, kubeconfig: Path | None, etcd: str | None) -> str:
-    if kubeconfig is not None:
-        return "k8s"
-    if etcd is not None:
-        return "etcd"
-    return "vrrp" if plan.uses_vrrp else "raft"
 
 
 def make_keys(plan: Plan, directory: Path) -> Path:
@@ -334,17 +340,16 @@ def native_file(
     plan: Plan,
     timing: str = "default",
     pki: Path | None = None,
-    kubeconfig: Path | None = None,
-    etcd: str | None = None,
+    store: Store = _NO_STORE,
     nginx: Path | None = None,
 ) -> str:
     """Return a node's configuration in the native format. Only `pki`, the certificate directory, differs by node.
 
-    The nodes elect by a Lease if `kubeconfig` is given, and through etcd if the URL `etcd` is given. `nginx` is the pid
-    file of a process that must run on the holder.
+    `nginx` is the pid file of a process that must run on the holder.
     """
     check = "" if nginx is None else f", healthCheck: {{type: process, pidFile: {nginx}}}"
-    election = _choose_election(plan, kubeconfig, etcd)
+    kubeconfig = store.kubeconfig
+    election = store.choose_election(plan)
     if election == "raft" and len(plan.nodes) == 1:
         election = "single"
     members = ", ".join(f"{{name: {name}, address: {address}}}" for name, address in plan.nodes.items())
@@ -355,8 +360,8 @@ def native_file(
             lines.append(f"    pki: {pki}")
     if election == "vrrp":
         lines += ["elections:", f"  vrrp: {{id: 77, interface: {DEVICE}, members: [{members}]}}"]
-    if etcd is not None:
-        lines += ["elections:", f"  etcd: {{endpoints: {etcd}}}"]
+    if store.etcd is not None:
+        lines += ["elections:", f"  etcd: {{endpoints: {store.etcd}}}"]
     if kubeconfig is not None:
         lines += ["elections:", f"  k8s: {{lease: {LEASE}, kubeconfig: {kubeconfig}}}"]
         if plan.services:
