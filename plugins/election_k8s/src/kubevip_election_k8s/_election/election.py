@@ -55,6 +55,39 @@ UNIQUE_BITS = 40
 _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
+class _OverloadWarning:
+    """Warns while the `electors` want more Leases than the API server can renew."""
+
+    def __init__(self, limiter: RateLimiter, electors: Mapping[str, Elector]) -> None:
+        self._limiter = limiter
+        self._electors = electors
+        self.text = ""
+        """The warning; "" while there is no overload."""
+
+    async def run(self) -> None:
+        """Log once when the overload begins, and once when it is over, until cancelled."""
+        while True:
+            await self._limiter.refused.wait_until(bool)
+            if not await self._is_refused_within(SETTLE_SECONDS):
+                continue
+            held = sum(elector.candidate.is_ours for elector in self._electors.values())
+            self.text = (
+                f"{len(self._electors)} groups want a Lease each, and the API bears {self._limiter.max_leases} of this "
+                f"node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the {held} that "
+                "it holds, and takes no more. Put several addresses into one group, or let raft elect"
+            )
+            logger.warning("%s", self.text)
+            while await self._is_refused_within(ROOM_SECONDS):
+                pass
+            self.text = ""
+            logger.info("the API bears the Leases of all %s groups again", len(self._electors))
+
+    async def _is_refused_within(self, seconds: float) -> bool:
+        self._limiter.refused.set(False)
+        await sleep(seconds)
+        return self._limiter.refused.value
+
+
 class LeaseElection:
     """Elects on one Lease, or on one for each group. The electors run in the task group `tasks`."""
 
@@ -68,8 +101,6 @@ class LeaseElection:
         self._clock = clock
         self._node = host.node_name
         self._lease = config.lease_name
-        self._scope = config.scope
-        self._timing = config.timing
         self._leases = tuple(map(parse_lease_name, sorted(set(config.leases))))  # in the order in which they are taken
         self._rng = Random(host.rng.getrandbits(64))
         # Two processes of a node must never renew for each other, nor one for its predecessor.
@@ -77,19 +108,19 @@ class LeaseElection:
         self.cleanup = CleanupAction(host.will, self._identity, access, may_patch=config.may_patch)
         self._last_terms = _last_terms.setdefault((host.state_dir, host.node_name, config.lease), {})
         self._electors: dict[str, Elector] = {}
-        self._scopes: dict[str, CancelScope] = {}
+        self._cancel_scopes: dict[str, CancelScope] = {}
         self._leftovers = Leftovers()
         self._drained = DrainedAnnotation(api, self._lease.namespace, host.drained_backends)
-        self._limiter = RateLimiter(clock, self._timing.retry_seconds)
-        self._overload = ""
+        self._limiter = RateLimiter(clock, config.timing.retry_seconds)
+        self._overload = _OverloadWarning(self._limiter, self._electors)
         self._is_wanted = Event()
-        is_named = self._scope is Scope.NAMED
+        is_named = config.scope is Scope.NAMED
         selector = {
             Scope.LEASE: {"fieldSelector": f"metadata.name={self._lease.name}"},
             Scope.SERVICE: {"labelSelector": f"{SCOPE_LABEL}={scope_label(self._lease)}"},
             # kube-vip's Leases have no label; those of the kubelets are most of the others
             Scope.NAMED: {"fieldSelector": f"metadata.namespace!={NODE_LEASES}"},
-        }[self._scope]
+        }[config.scope]
         watched = config.namespace if is_named else self._lease.namespace
         self._watch = LeaseWatch(
             api,
@@ -97,7 +128,7 @@ class LeaseElection:
             selector,
             self._on_lease,
             self._on_list,
-            timing=self._timing,
+            timing=config.timing,
             clock=clock,
             rng=self._rng,
             with_namespace=is_named,
@@ -112,7 +143,8 @@ class LeaseElection:
         """Return the UID of the group's Lease, or nothing until the Lease has been read."""
         elector = self._electors.get(self._key(self._leases_of(group)[0]))
         seen = elector.candidate.seen if elector is not None else None
-        return (uid,) if seen is not None and (uid := text(seen.lease, "metadata", "uid")) else ()
+        uid = text(seen.lease, "metadata", "uid") if seen is not None else ""
+        return (uid,) if uid else ()
 
     def why_nobody_leads(self, group: str) -> str:
         """Return the problem of the Lease of `group`, if it has one."""
@@ -126,33 +158,10 @@ class LeaseElection:
             tg.start_soon(self._watch.run)
             if self._config.may_patch:
                 tg.start_soon(self._drained.run)
-            if self._scope is Scope.SERVICE:
+            if self._config.scope is Scope.SERVICE:
                 tg.start_soon(self._delete_leftovers)
-            if self._scope is not Scope.LEASE:
-                tg.start_soon(self._log_overload)
-
-    async def _log_overload(self) -> None:
-        """Log once when there are more Leases than the API server can renew, and once when that is over."""
-        while True:
-            await self._limiter.refused.wait_until(bool)
-            if not await self._is_refused_within(SETTLE_SECONDS):
-                continue
-            held = sum(elector.candidate.is_ours for elector in self._electors.values())
-            self._overload = (
-                f"{len(self._electors)} groups want a Lease each, and the API bears {self._limiter.max_leases} of this "
-                f"node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the {held} that "
-                "it holds, and takes no more. Put several addresses into one group, or let raft elect"
-            )
-            logger.warning("%s", self._overload)
-            while await self._is_refused_within(ROOM_SECONDS):
-                pass
-            self._overload = ""
-            logger.info("the API bears the Leases of all %s groups again", len(self._electors))
-
-    async def _is_refused_within(self, seconds: float) -> bool:
-        self._limiter.refused.set(False)
-        await sleep(seconds)
-        return self._limiter.refused.value
+            if self._config.scope is not Scope.LEASE:
+                tg.start_soon(self._overload.run)
 
     async def _delete_leftovers(self) -> None:
         """Delete the Leases of groups that are gone, one after the other; if forbidden, log that and leave them."""
@@ -160,7 +169,7 @@ class LeaseElection:
             await sleep(CLEANUP_SECONDS * self._rng.uniform(1, 2))  # not all nodes at once
             for found in tuple(self._leftovers.due(self._clock.now(), self._electors.keys())):
                 path = LEASES.path(self._lease.namespace, found.name)
-                seconds = self._timing.renew_seconds
+                seconds = self._config.timing.renew_seconds
                 try:
                     await self._api.request("DELETE", path, body=found.delete_options(), timeout_seconds=seconds)
                 except (Conflict, NotFound):
@@ -183,9 +192,9 @@ class LeaseElection:
         try:
             await elector.campaign_for(candidacy)
         finally:
-            if elector.is_idle and self._scope is not Scope.LEASE and self._electors.get(key) is elector:
+            if elector.is_idle and self._config.scope is not Scope.LEASE and self._electors.get(key) is elector:
                 del self._electors[key]
-                self._scopes.pop(key).cancel()
+                self._cancel_scopes.pop(key).cancel()
 
     async def move(self, group: str, to: str) -> None:
         """Move the Lease that elects for `group`, with all groups that share it; return when `to` holds it.
@@ -193,7 +202,8 @@ class LeaseElection:
         :raises ElectionError: `to` did not ask for the Lease in time, or another node was faster.
         """
         lease = self._leases_of(group)[0]  # the others follow it
-        if (elector := self._electors.get(self._key(lease))) is None:
+        elector = self._electors.get(self._key(lease))
+        if elector is None:
             raise ElectionError(f"group {group!r}: this node does not stand for Lease {lease}")
         await elector.move(to)
 
@@ -212,17 +222,17 @@ class LeaseElection:
             "leases": len(electors),
             "warnings": [
                 *_first(list(problems)),
-                *filter(None, (self._overload, self._watch.problem, *self._warn_of_other_holders())),
+                *filter(None, (self._overload.text, self._watch.problem, *self._warn_of_other_holders())),
             ],
         }
         if isinstance(self._api, CountsAnswers):
             described["answers"] = dict(self._api.answers)
             described["renewal_ms"] = round(1000 * self._limiter.answer_seconds, 1) or None
             described["renewals"] = self._limiter.writes.status()
-        if self._scope is not Scope.LEASE:
+        if self._config.scope is not Scope.LEASE:
             described["held"] = sum(elector.candidate.holds(now) for elector in electors)
             described["bearable"] = self._limiter.max_leases
-        if self._scope is Scope.LEASE and electors:
+        if self._config.scope is Scope.LEASE and electors:
             elector = electors[0]
             candidate = elector.candidate
             holds = candidate.holds(now)
@@ -232,8 +242,10 @@ class LeaseElection:
                 "term": elector.term,
                 "lease_seconds_left": round(candidate.valid_until - now, 3) if holds else None,
             }
-        if found := [at for it in electors if (at := it.candidate.holds_from) is not None and at > now]:
-            left = f"{min(found) - now:.1f} s"
+        holds_from = (it.candidate.holds_from for it in electors)
+        upcoming = [at for at in holds_from if at is not None and at > now]
+        if upcoming:
+            left = f"{min(upcoming) - now:.1f} s"
             described["waiting"] = f"waiting {left}: the Lease is new, and another node may still hold an older one"
         if problems and not any(elector.candidate.holds(now) for elector in electors):
             described["waiting"] = f"waiting for the API: {next(iter(problems))}"
@@ -246,23 +258,23 @@ class LeaseElection:
                 yield warning_about(elector.lease, seen.record)
 
     def _leases_of(self, group: str) -> Sequence[LeaseName]:
-        if self._scope is Scope.LEASE:
+        if self._config.scope is Scope.LEASE:
             return (self._lease,)
-        named = leases_of_group(group) if self._scope is Scope.NAMED else ()
+        named = leases_of_group(group) if self._config.scope is Scope.NAMED else ()
         return named or self._leases or (lease_of_group(self._lease, group),)
 
     def _key(self, lease: LeaseName) -> str:
         """Return the name by which the watch reports a Lease."""
-        return str(lease) if self._scope is Scope.NAMED else lease.name
+        return str(lease) if self._config.scope is Scope.NAMED else lease.name
 
     def _elector_of(self, lease: LeaseName) -> Elector:
         key = self._key(lease)
         if key in self._electors:
             return self._electors[key]
-        labels = {SCOPE_LABEL: scope_label(self._lease)} if self._scope is Scope.SERVICE else {}
+        labels = {SCOPE_LABEL: scope_label(self._lease)} if self._config.scope is Scope.SERVICE else {}
         elector = self._electors[key] = Elector(
             LeaseClient(self._api, lease, labels),
-            Candidate(self._identity, self._timing, self._watch.absent_since(key)),
+            Candidate(self._identity, self._config.timing, self._watch.absent_since(key)),
             node=self._node,
             clock=self._clock,
             rng=self._rng,
@@ -271,7 +283,7 @@ class LeaseElection:
             limiter=self._limiter,
             is_alone=self._is_alone,
         )
-        self._scopes[key] = scope = CancelScope()
+        self._cancel_scopes[key] = scope = CancelScope()
         self._tasks.start_soon(_run_in, scope, elector)
         return elector
 
@@ -279,16 +291,17 @@ class LeaseElection:
         return not any(it.problem for it in self._electors.values() if it is not elector)
 
     def _on_lease(self, name: str, lease: JsonObject | None, version: str, absent_since: float) -> None:
-        if self._scope is not Scope.NAMED:  # its watch also brings the Leases of other programs
+        if self._config.scope is not Scope.NAMED:  # its watch also brings the Leases of other programs
             self._leftovers.apply_lease(name, lease, self._clock.now())
             self._drained.apply_lease(name, lease)
-        if (elector := self._electors.get(name)) is not None:
+        elector = self._electors.get(name)
+        if elector is not None:
             elector.apply_lease(lease, version, absent_since)
 
     def _on_list(self, names: frozenset[str], version: str) -> None:
         self._leftovers.apply_list(names)
         for name, elector in self._electors.items():
-            if name not in names and self._scope is not Scope.SERVICE:  # others may be there without the label
+            if name not in names and self._config.scope is not Scope.SERVICE:  # others may be there without the label
                 elector.apply_lease(None, version, math.inf)
 
 
