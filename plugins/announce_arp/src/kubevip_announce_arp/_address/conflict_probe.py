@@ -26,15 +26,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, move_on_after, sleep, to_thread
+from anyio import Event, Lock, create_task_group, move_on_after, sleep
 
 from kubevip import in_turns
 from kubevip_announce_arp._address.in_use import AddressesInUse
+from kubevip_announce_arp._address.known import KnownAddresses
 from kubevip_announce_arp._address.probes import Probe, ask
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, CHUNK_SIZE
-from kubevip_announce_arp._upkeep import records
 from kubevip_netfilter.frames import probe
 
 if TYPE_CHECKING:
@@ -57,8 +57,6 @@ _STANDBY_DELAY_SECONDS = 0.5
 _STANDBY_PAUSE_SECONDS = 0.01
 #: The longer pause that applies until a holder is known. When all nodes start together, all are busy and none holds.
 _UNHEARD_SECONDS = 0.2
-#: The record is written whole. After a write, the next one waits this long for each address in the record.
-_RECORD_PAUSE_SECONDS = 0.001
 #: The probes for an address that a member has most likely announced. Its holder answers within a millisecond.
 _QUICK_PROBES = 2
 _QUICK_SECONDS = 0.04
@@ -77,9 +75,8 @@ class ConflictProbe:
         self._count = config.probes
         self._wait_seconds = float(config.probe_interval)
         self._quick_pauses = [min(self._wait_seconds, _QUICK_SECONDS)] * _QUICK_PROBES
-        self._host = host
         self._marks = Marks(host)
-        self._announced = set(recorded)  # announced at some time, possibly by a member
+        self._known = KnownAddresses(host.state_dir, recorded)
         self._certain: set[IPAddress] = set()  # last announced by a member; empty at startup
         self._segments = Segments(
             tasks, lambda device: Segment(device, _RATE_HZ, self._on_claim, host.keep_open, with_marked=True)
@@ -91,10 +88,7 @@ class ConflictProbe:
         self._asked: dict[IPAddress, Probe] = {}
         self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
         self._listeners: list[Callable[[Claim], None]] = []
-        self._changed = Event()
         self._has_probes = Event()
-        self._limiter = CapacityLimiter(1)
-        self._is_recorded = True
         self._sending = Lock(fast_acquire=True)
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
@@ -128,7 +122,8 @@ class ConflictProbe:
             yield
         finally:
             groups[vip.group] -= 1
-            if not groups[vip.group] and (others := self._standing_by.get(vip.group)) is not None:
+            others = self._standing_by.get(vip.group)
+            if not groups[vip.group] and others is not None:
                 others.pop(vip.address, None)
                 if not others:
                     del self._standing_by[vip.group]
@@ -168,7 +163,7 @@ class ConflictProbe:
         known = list[Probe]()
         async for vip, tenure, device in in_turns(wanted, BATCH):
             frame = probe(vip.address, device.hardware_address)
-            is_known = tenure.needs_probes or str(vip.address) in self._announced
+            is_known = tenure.needs_probes or str(vip.address) in self._known.addresses
             probes = known if is_known else new
             probes.append(Probe(vip, tenure, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
@@ -184,7 +179,8 @@ class ConflictProbe:
             for address, each in asked.items():
                 if self._asked.get(address) is each:
                     del self._asked[address]
-        if free := [each.vip for each in asked.values() if each.refusal is None]:
+        free = [each.vip for each in asked.values() if each.refusal is None]
+        if free:
             level = logging.INFO if len(free) == 1 else logging.DEBUG  # many come in parts, which the core sums up
             _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
@@ -200,7 +196,8 @@ class ConflictProbe:
         has_all = Event()
 
         def hear(claim: Claim) -> None:
-            if claim.is_probe or (vip := asked.get(claim.address)) is None:
+            vip = asked.get(claim.address)
+            if claim.is_probe or vip is None:
                 return
             if "arp" not in vip.announcers or self._announced_by.get(claim.address) == claim.hardware_address:
                 answered.add(claim.address)
@@ -231,16 +228,9 @@ class ConflictProbe:
 
     async def run(self) -> None:
         """Record the announced addresses, and ask for the addresses on standby, until cancelled; saves at the end."""
-        try:
-            async with create_task_group() as tg:
-                tg.start_soon(self._ask_holders)
-                while True:
-                    await self._changed.wait()
-                    await self._record()
-                    await sleep(_RECORD_PAUSE_SECONDS * len(self._announced))
-        finally:
-            with CancelScope(shield=True):  # bounded: one small file
-                await self._record()
+        async with create_task_group() as tg:
+            tg.start_soon(self._ask_holders)
+            await self._known.run()
 
     async def _ask_holders(self) -> None:
         """Ask the holders to announce the addresses that this node stands by for, one after the other."""
@@ -262,17 +252,6 @@ class ConflictProbe:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._to_ask else _UNHEARD_SECONDS)
             self._has_probes = Event()
 
-    async def _record(self) -> None:
-        if self._is_recorded:
-            return
-        self._changed = Event()
-        self._is_recorded = True
-        try:
-            known = frozenset(self._announced)
-            await to_thread.run_sync(records.write_announced, self._host.state_dir, known, limiter=self._limiter)
-        except OSError as error:  # the next first claim asks once more
-            _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
-
     def _on_claim(self, claim: Claim) -> None:
         if claim.is_probe and claim.marks:  # from a standby node
             return
@@ -290,7 +269,7 @@ class ConflictProbe:
             return
         if Sender.MEMBER in senders.values():
             self._record_address(claim.address, is_certain=True)
-        elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._announced:
+        elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._known.addresses:
             self._record_address(claim.address, is_certain=False)
         for group, sender in senders.items():
             if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
@@ -305,10 +284,8 @@ class ConflictProbe:
             self._has_probes.set()
 
     def _record_address(self, address: IPAddress, *, is_certain: bool) -> None:
-        if address not in self._certain and (text := str(address)) not in self._announced:
-            self._announced.add(text)
-            self._is_recorded = False
-            self._changed.set()
+        if address not in self._certain:
+            self._known.add(str(address))
         if is_certain:
             self._certain.add(address)
         else:

@@ -1,0 +1,59 @@
+"""Remembers across restarts which addresses were announced, because those need only quick probes."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, CapacityLimiter, Event, sleep, to_thread
+
+from kubevip_announce_arp._upkeep import records
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+_logger = logging.getLogger("kubevip.address")
+
+#: The record is written whole. After a write, the next one waits this long for each address in the record.
+_RECORD_PAUSE_SECONDS = 0.001
+
+
+class KnownAddresses:
+    """The addresses that were announced at some time, possibly by a member, and their record in `state_dir`.
+
+    :param recorded: the addresses that the record has now.
+    """
+
+    def __init__(self, state_dir: Path, recorded: Iterable[str]) -> None:
+        self._state_dir = state_dir
+        self._changed = Event()
+        self._limiter = CapacityLimiter(1)
+        self.addresses = set(recorded)
+
+    def add(self, address: str) -> None:
+        """Add an address; `run` writes it to the record."""
+        if address not in self.addresses:
+            self.addresses.add(address)
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Write the record after each change, until cancelled. Writes the last changes before it ends."""
+        try:
+            while True:
+                await self._changed.wait()
+                await self._write()
+                await sleep(_RECORD_PAUSE_SECONDS * len(self.addresses))
+        finally:
+            with CancelScope(shield=True):  # bounded: one small file
+                await self._write()
+
+    async def _write(self) -> None:
+        if not self._changed.is_set():
+            return
+        self._changed = Event()
+        known = frozenset(self.addresses)
+        try:
+            await to_thread.run_sync(records.write_announced, self._state_dir, known, limiter=self._limiter)
+        except OSError as error:  # the next first claim asks once more
+            _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
