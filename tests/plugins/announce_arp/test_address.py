@@ -17,6 +17,8 @@ from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
 from kubevip_announce_arp._upkeep.kernel import FENCE_CLOSED, Failure, Outcome, Work
+from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
@@ -119,13 +121,20 @@ class ListingKernel(StuckKernel):
 
 
 def announcer(state_dir: Path, kernel: StuckKernel, unfenced: str = "") -> AddressAnnouncer:
-    return AddressAnnouncer(
-        host=make_host(state_dir),
-        devices=cast("Devices", OneDevice()),
+    host = make_host(state_dir)
+    devices = cast("Devices", OneDevice())
+    reconciler = AddressReconciler(
+        devices=devices,
         kernel=cast("Kernel", kernel),
+        owned_addresses=OwnedAddresses(host, "t"),
         table="t",
         unfenced=unfenced,
         renew_seconds=1.0,
+    )
+    return AddressAnnouncer(
+        host=host,
+        devices=devices,
+        reconciler=reconciler,
         conflict_probe=None,
         find_instances=lambda addresses: OtherInstances(frozenset(), {}),
     )

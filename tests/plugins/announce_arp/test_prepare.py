@@ -16,6 +16,8 @@ from kubevip.testing import make_host
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
 from kubevip_announce_arp._upkeep import owned
+from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
 from kubevip_netfilter.devices import Device
 
@@ -45,13 +47,20 @@ class OneDevice:
 
 @asynccontextmanager
 async def announcer(state_dir: Path) -> AsyncGenerator[AddressAnnouncer]:
-    address = AddressAnnouncer(
-        host=make_host(state_dir),
-        devices=cast("Devices", OneDevice()),
+    host = make_host(state_dir)
+    devices = cast("Devices", OneDevice())
+    reconciler = AddressReconciler(
+        devices=devices,
         kernel=cast("Kernel", SimpleNamespace(prepare=lambda address, device: None)),  # nothing is put up
+        owned_addresses=OwnedAddresses(host, ""),
         table="",
         unfenced="not needed here",
         renew_seconds=1.0,
+    )
+    address = AddressAnnouncer(
+        host=host,
+        devices=devices,
+        reconciler=reconciler,
         conflict_probe=None,
         find_instances=lambda addresses: OtherInstances(frozenset(), {}),
     )

@@ -27,8 +27,6 @@ from kubevip_announce_arp._sizes import BATCH, FEW
 from kubevip_announce_arp._upkeep.addresses import Placement
 from kubevip_announce_arp._upkeep.held import Held, State
 from kubevip_announce_arp._upkeep.kernel import Cause
-from kubevip_announce_arp._upkeep.owned import OwnedAddresses
-from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -37,7 +35,7 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._address.conflict_probe import ConflictProbe
     from kubevip_announce_arp._address.local_conflicts import OtherInstances
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.kernel import Kernel
+    from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
     from kubevip_netfilter.devices import AddressEvent, Device
 
 
@@ -66,10 +64,7 @@ _ADOPTION_SECONDS = 30.0  # an adopted address is removed after this time, unles
 class AddressAnnouncer:
     """Assigns virtual IPs to interfaces, after checking that they are free.
 
-    :param kernel: makes the changes, in a thread of its own.
-    :param table: the name of the fence's tables; "" without a fence.
-    :param unfenced: why there is no fence; "" with one.
-    :param renew_seconds: how often to renew the lifetime of addresses.
+    :param reconciler: adds, renews and removes the addresses; `run` runs it.
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
     :param find_instances: as in `LocalConflicts`.
     :param silenced: addresses that the previous process fenced, and that are still parked on this machine.
@@ -83,10 +78,7 @@ class AddressAnnouncer:
         *,
         host: Host,
         devices: Devices,
-        kernel: Kernel,
-        table: str,
-        unfenced: str,
-        renew_seconds: float,
+        reconciler: AddressReconciler,
         conflict_probe: ConflictProbe | None,
         find_instances: Callable[[Collection[IPAddress]], OtherInstances],
         silenced: Collection[IPAddress] = (),
@@ -94,16 +86,8 @@ class AddressAnnouncer:
         tells_clients: bool = True,
     ) -> None:
         self._devices = devices
-        self._kernel = kernel
-        self._owned_addresses = OwnedAddresses(host, table)
-        self._reconciler = AddressReconciler(
-            devices=devices,
-            kernel=kernel,
-            owned_addresses=self._owned_addresses,
-            table=table,
-            unfenced=unfenced,
-            renew_seconds=renew_seconds,
-        )
+        self._reconciler = reconciler
+        self._owned_addresses = reconciler.owned_addresses
         self._local_conflicts = LocalConflicts(devices, self._owned_addresses, find_instances)
         self._parked = ParkedAddresses(devices, self._reconciler.fence_members, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
@@ -212,7 +196,7 @@ class AddressAnnouncer:
                 if self._local_conflicts.has_other_instances:  # one may have begun to fence it at the same time
                     await fenced.wait()
                     await self._local_conflicts.refuse_if_in_other_instance(vip)
-                self._kernel.prepare(vip.address, device)
+                self._reconciler.kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = _Prepared(place)
                 try:
                     with self._standby.watching(vip, device) as standby_health:

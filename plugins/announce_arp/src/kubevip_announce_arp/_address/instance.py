@@ -31,6 +31,8 @@ from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep import records, will
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
 from kubevip_announce_arp._upkeep.kernel import Kernel
+from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables import INET, remove_table
@@ -90,13 +92,18 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             try:
                 async with create_task_group() as tg:
                     conflict_probe = ConflictProbe(config, host, tg, known) if config.probes else None
-                    announcer = AddressAnnouncer(
-                        host=host,
+                    reconciler = AddressReconciler(
                         devices=devices,
                         kernel=kernel,
+                        owned_addresses=OwnedAddresses(host, table),
                         table=table,
                         unfenced=reason,
                         renew_seconds=renew,
+                    )
+                    announcer = AddressAnnouncer(
+                        host=host,
+                        devices=devices,
+                        reconciler=reconciler,
                         conflict_probe=conflict_probe,
                         find_instances=partial(other_instances, table_name(host.instance)),
                         silenced=parked,

@@ -104,8 +104,8 @@ class AddressReconciler:
         renew_seconds: float,
     ) -> None:
         self._devices = devices
-        self._owned_addresses = owned_addresses
-        self._kernel = kernel
+        self.owned_addresses = owned_addresses
+        self.kernel = kernel
         self._offset = time.monotonic() - current_time()  # trio's clock has another origin
         self._held: dict[IPAddress, Held] = {}  # ADDING, UP or MISSING; a newer `Held` replaces an older one
         self._in_state: dict[State, dict[Held, None]] = {State.ADDING: {}, State.MISSING: {}, State.REMOVING: {}}
@@ -198,8 +198,8 @@ class AddressReconciler:
 
     def adopt(self, places: Collection[Placement]) -> None:
         """Take over the addresses that the previous process left assigned in an upgrade."""
-        self._owned_addresses.add(places)
-        self._kernel.adopt(places)
+        self.owned_addresses.add(places)
+        self.kernel.adopt(places)
         self._groups.inherited.update(place.group for place in places)
 
     # Removing addresses
@@ -246,7 +246,7 @@ class AddressReconciler:
             dies_at = self._lives_until(held)
             if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
                 self._note_removed(held, None)  # its lifetime has run out
-                self._owned_addresses.remove([held.place.address], self._held)
+                self.owned_addresses.remove([held.place.address], self._held)
             if held.state is State.GONE:
                 held.problem = None
                 return
@@ -265,7 +265,7 @@ class AddressReconciler:
         unused = tuple(place for place in places if place.address not in self._held)
         if unused and not self._jobs.is_over:
             addresses = [place.address for place in unused]
-            self._thread.carry_out(Work(remove=unused), lambda _: self._owned_addresses.remove(addresses, self._held))
+            self._thread.carry_out(Work(remove=unused), lambda _: self.owned_addresses.remove(addresses, self._held))
 
     @asynccontextmanager
     async def paused_for_upgrade(self, seconds: float) -> AsyncGenerator[Mapping[str, object]]:
@@ -343,7 +343,7 @@ class AddressReconciler:
 
     def _lives_until(self, held: Held) -> float:
         """Return when an address expires unless it is renewed, in the event loop's time."""
-        return self._kernel.lives_until(held.place) - self._offset
+        return self.kernel.lives_until(held.place) - self._offset
 
     async def _collect_fence_changes(self) -> None:
         """Collect new addresses for the fence: at the start thousands come one after the other."""
@@ -401,7 +401,7 @@ class AddressReconciler:
             parked=self.fence_members.take_parked(),
             close=fence_plan.close,
             remove=tuple(held.place for held in (*removing, *(held for held in moving if held in putting))),
-            owned=self._owned_addresses.add(held.place for held in putting),
+            owned=self.owned_addresses.add(held.place for held in putting),
             until=fence_plan.until,
             renew=frozenset(fence_plan.renew),
             fence_keys=fence_plan.fence_keys,
@@ -465,7 +465,7 @@ class AddressReconciler:
                 self._move(held, State.MISSING if problem and self._is_current(held) else State.UP)
         for held in removed:
             self._note_removed(held, outcome.still_up.get(held.place.address))
-        self._owned_addresses.remove((held.place.address for held in removed if not held.problem), self._held)
+        self.owned_addresses.remove((held.place.address for held in removed if not held.problem), self._held)
         self._health.report_changes(before, put)
 
     def _renewal_failed(self, outcome: Outcome) -> None:
