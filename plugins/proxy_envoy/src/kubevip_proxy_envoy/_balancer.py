@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from anyio import Event, current_time
+from anyio import Event
 from attrs import evolve
 
-from kubevip import Backend, BackendCheck, Duration, ListenerHealth, RequestCounts
-from kubevip_dataplane.pool import BackendWatch, HealthTeller, read_requests
-from kubevip_dataplane.worker import Tally
+from kubevip import Backend, BackendCheck, Duration, ListenerHealth
+from kubevip_dataplane.pool import BackendWatch, HealthTeller
+from kubevip_proxy_envoy._backends import BackendConnections, ResponseCounts
 from kubevip_proxy_envoy._settings import Settings, files_of
 
 if TYPE_CHECKING:
@@ -24,10 +22,6 @@ if TYPE_CHECKING:
 
 #: For backends without a `healthCheck`: one that accepts no connection is left out, as in `proxy: http`.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
-
-
-#: Each change of the backends asks for all their addresses, and reading one takes microseconds.
-_read_address = lru_cache(maxsize=20_000)(ip_address)
 
 
 class Balancer:
@@ -51,15 +45,9 @@ class Balancer:
         self._options = options
         self._pool = pool
         self._wanted = listener, options  # in force when its files are read
-        self._check = listener.health_check or DEFAULT_CHECK
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
-        self._backends: Sequence[Backend] = ()  # the backends whose addresses are known
-        self._former: dict[End, Backend] = {}  # no longer returned by DNS; their connections stay open
-        self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
-        self._response_counts = {
-            "": Tally(RequestCounts.BOUNDS_SECONDS)
-        }  # "": Envoy itself, and backends that are gone
-        self._requests: dict[str, RequestCounts] = {}  # cached readings of the counters that have not changed since
+        self.connections = BackendConnections()
+        self.responses = ResponseCounts()
         self._changed = changed
         self._health = HealthTeller(listener.name, report)
         self.front: Serving | None = None
@@ -72,6 +60,10 @@ class Balancer:
         self._problem = ""
         self._down: Collection[str] = ()
         self._front = ListenerHealth()
+
+    @property
+    def _check(self) -> BackendCheck:
+        return self._listener.health_check or DEFAULT_CHECK
 
     def enter(self) -> None:
         """Begin to follow the names of its backends, and its files."""
@@ -109,7 +101,6 @@ class Balancer:
         if self._pool.files.has_read(files_of(options, check)):
             self._listener = listener
             self._options = options
-            self._check = check
             self._health.name = listener.name
             self._watch.set_backends(listener.backends)
             self._update()
@@ -119,7 +110,8 @@ class Balancer:
         known = tuple(it for it in self._watch.backends if self._watch.address(it) is not None)
         if not self._pool.files.has_read(needed) or (self._watch.unchecked() and not known):
             return  # Envoy goes on with the backends that it has, until the new names have addresses
-        self._replace_backends(known)
+        gone = self.connections.replace(known, self._watch.is_still_named, self._listener.drain_seconds)
+        self.responses.replace(known, gone)
         settings = Settings(
             address=self._listener.address,
             port=self._listener.port,
@@ -135,46 +127,10 @@ class Balancer:
         self._changed()
         self._report_health()
 
-    def _replace_backends(self, backends: Sequence[Backend]) -> None:
-        before = self._backends
-        self._backends = backends
-        ends = set(map(_endpoint_of, backends))
-        self._ends_at = {end: when for end, when in self._ends_at.items() if end not in ends}
-        gone = {
-            end: it
-            for end, it in (*self._former.items(), *((_endpoint_of(it), it) for it in before))
-            if end not in ends
-        }
-        self._former = {end: it for end, it in gone.items() if self._watch.is_still_named(it)}
-        for end, backend in gone.items():
-            if end not in self._former:
-                self._ends_at[end] = current_time() + self._listener.drain_seconds
-            if (counts := self._response_counts.pop(str(backend), None)) is not None:
-                self._response_counts[""].absorb(counts)
-                self._requests.pop("", None)
-                self._requests.pop(str(backend), None)
-        for backend in backends:
-            self._response_counts.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
-
-    # Connections to backends
-
-    def take_finished(self) -> list[End]:
-        """Return and forget the backends whose connections are due to be reset."""
-        now = current_time()
-        finished = [end for end, when in self._ends_at.items() if when <= now]
-        for end in finished:
-            del self._ends_at[end]
-        return finished
-
     @property
     def in_use(self) -> set[End]:
         """The backends whose connections have to stay."""
-        closed = self._down if self._check.close_connections else ()
-        return (
-            {_endpoint_of(it) for it in self._backends if str(it) not in closed}
-            | self._ends_at.keys()
-            | self._former.keys()
-        )
+        return self.connections.find_in_use(closed=self._down if self._check.close_connections else ())
 
     # Reports
 
@@ -191,8 +147,7 @@ class Balancer:
             if self.front is not None:
                 self.front.set_backends(self.in_front)
         if self._check.close_connections:
-            went_down = {*down} - {*self._down}
-            self._ends_at |= {_endpoint_of(it): current_time() for it in self._backends if str(it) in went_down}
+            self.connections.finish_now({*down} - {*self._down})
         self._down = frozenset(down)
         self._problem = problem
         self._report_health()
@@ -201,12 +156,6 @@ class Balancer:
         """Record the workers' report: their one backend is Envoy."""
         self._front = health
         self._report_health()
-
-    def count_responses(self, backend: str, status: int, seconds: float, times: int) -> None:
-        """Count responses of `backend`, or of Envoy itself (""); the next report has them."""
-        key = backend if backend in self._response_counts else ""
-        self._response_counts[key].count_many(status, seconds, times)
-        self._requests.pop(key, None)
 
     def _report_health(self) -> None:
         front = self._front
@@ -219,8 +168,6 @@ class Balancer:
         is_all_down = (
             self._check is not DEFAULT_CHECK and bool(used) and used <= down.keys() and not self._watch.unchecked()
         )
-        for key in self._response_counts.keys() - self._requests.keys():
-            self._requests[key] = read_requests(*self._response_counts[key].wire())
         self._health.tell(
             self._watch.backends,
             down,
@@ -230,9 +177,5 @@ class Balancer:
             problem=unusable or self._problem or (front.problem if is_own else ""),
             warning="" if unusable else self._pool.files.find_problem(files) or self._watch.find_warning(),
             is_broken=front.is_broken,
-            requests=self._requests,
+            requests=self.responses.read(),
         )
-
-
-def _endpoint_of(backend: Backend) -> End:
-    return _read_address(backend.address), backend.port

@@ -151,7 +151,7 @@ class Engine:
 
     async def _end_connections(self, pid: int) -> None:
         """Reset the connections that load balancers are done with, unless another one still uses their backend."""
-        over = {end for balancer in self._balancers.values() for end in balancer.take_finished()}
+        over = {end for balancer in self._balancers.values() for end in balancer.connections.take_finished()}
         if over:
             over -= {end for balancer in self._balancers.values() for end in balancer.in_use}
         if over:

@@ -49,4 +49,4 @@ def _count_line(line: str, times: int, balancers: Mapping[str, Balancer]) -> Non
         return  # Envoy was killed within a line
     if 100 <= status <= 999 and name in balancers:  # 0: the client left first
         seconds = (milliseconds + 0.5) / 1000  # Envoy rounds down
-        balancers[name].count_responses("" if is_own else backend, status, seconds, times)
+        balancers[name].responses.count("" if is_own else backend, status, seconds, times)
