@@ -37,7 +37,7 @@ def start_three(groups=6):
 
 def start_with_two_guests():
     weather = GuestWeather(members=5, founders=3, max_voters=3, **CALM)
-    return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
+    return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "delays", DELAYS)))
 
 
 def wait(world, seconds):
@@ -165,7 +165,7 @@ def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     weather = GuestWeather(members=3, founders=3, max_voters=3, **CALM)
-    world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
+    world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "delays", DELAYS)))
     slow_down(world, name := pick(world, "follower"))
     hang(world, [name], 0.0)
     for each in world.machines if reason == "fail-back" else ():
