@@ -22,7 +22,6 @@ from string import Template
 import attrs
 import pytest
 import yaml
-from kubevip._config.judgement import errors_of
 from tests.integration.node_state import allow_reading, read_proxy_state, read_state
 from tests.integration.traffic import Clients, Connection, backend, try_once
 from tests.plugins.announce_bgp.network import Node, open_network, watching_routes
@@ -33,7 +32,8 @@ from tests.waiting import wait_until
 from kubevip import BackendCheck, Kind
 from kubevip._config.options import Options
 from kubevip._config.structuring.scalars import key_of
-from kubevip._config.survey import ChangeJudge
+from kubevip._config.survey import ChangeValidator
+from kubevip._config.validation import errors_of
 from kubevip._plugins.plugin import installed
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import KubevipError
@@ -128,7 +128,7 @@ def test_node_refuses_each_file_that_is_missing(tmp_path):
     files, registry = make_files(tmp_path, Authority(tmp_path)), PluginRegistry.load(None)
     table = yaml.safe_load(Template(TABLE).safe_substitute(files))
     read = [str(path) for name, path in files.items() if not name.startswith(UNREAD)]
-    judge, accepted = ChangeJudge(options=Options(insecure=True), registry=registry, node="n1"), []
+    judge, accepted = ChangeValidator(options=Options(insecure=True), registry=registry, node="n1"), []
     for section in (it for part in PARTS for it in table[part]):
         config = copy.deepcopy(table["base"])
         for edit, value in (*section.get("start", {}).items(), *section["edits"].items()):

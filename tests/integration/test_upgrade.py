@@ -236,7 +236,7 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
     """
     install(tmp_path / "old", "1.0.0")
     install(tmp_path / "new", "1.1.0")
-    broken = tmp_path / "new" / "kubevip" / "_config" / "judgement.py"
+    broken = tmp_path / "new" / "kubevip" / "_config" / "validation.py"
 
     def body() -> list[Any]:
         seen: list[Any] = []

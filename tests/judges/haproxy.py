@@ -27,7 +27,7 @@ from tests.judges import haproxy_servers
 from tests.judges.haproxy_files import AGENTS, HOSTS, PATHS, SERVER_NAMES, SOURCES, Port, Written, write
 
 from kubevip_import._command import convert
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 from kubevip_import._files import File
 from kubevip_lab._network import kernel
 from kubevip_lab._network.network import open_network
@@ -80,7 +80,7 @@ def list_knocks(file: Written, rng: Random) -> list[Knock]:
 def import_file(file: Written):
     """Return the load balancers, or None if the import says that something is lost."""
     draft = convert([File(name="haproxy.cfg", text=file.text)])
-    return None if any(it.fate is Fate.LOST for it in draft.remarks) else draft.sections["loadBalancers"]
+    return None if any(it.kind is RemarkKind.LOST for it in draft.remarks) else draft.sections["loadBalancers"]
 
 
 class Clients:

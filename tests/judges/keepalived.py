@@ -18,7 +18,7 @@ from tests.judges.keepalived_files import CHECK, NOTIFY, Site, write, write_sett
 
 from kubevip._plugins.machine import read_machine
 from kubevip_import._command import convert
-from kubevip_import._draft import Fate
+from kubevip_import._draft import RemarkKind
 from kubevip_import._files import File
 from kubevip_import._writing import write_draft
 from kubevip_lab._network.network import open_network
@@ -64,7 +64,7 @@ class Judge:
 
     def _is_whole(self, seed):
         draft = import_pair([self._text([seed], "v", machine) for machine in (0, 1)])
-        return not any(it.fate is Fate.LOST for it in draft.remarks)
+        return not any(it.kind is RemarkKind.LOST for it in draft.remarks)
 
     def run(self):
         """One machine starts after the other: with `nopreempt` the first holds."""

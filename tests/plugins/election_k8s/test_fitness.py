@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from anyio.abc import TaskGroup
-from kubevip._runtime.takeovers import Takeovers
 from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import Node, opened
 
 from kubevip import Group, Health, Latest, Level, Tenure, VirtualIP
+from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.group import GroupState, GroupTask
@@ -86,7 +86,7 @@ class Machine:
         self.name, self.ground = node.name, ground
         self.store = StatusStore(node=node.name, instance="test")
         context = Context(store=self.store, observers=Observers(), rng=Random(1))
-        takeovers = Takeovers(context.queue)
+        takeovers = AddressMover(context.queue)
         self.group_state = GroupState("g", takeovers)
         election, announcer = Slot[Election](), Slot[Announcer]()
         election.put(node.election)
