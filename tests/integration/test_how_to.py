@@ -1,4 +1,4 @@
-"""The tutorial for three nodes and the how-to guides work as they are written, and show the output that they promise."""
+"""The tutorial for three nodes and the how-to guides work as they are written, and show the promised output."""
 
 import os
 import re
