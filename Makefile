@@ -105,9 +105,8 @@ release: setup   ## Write all files of a release into dist/release; ARGS goes to
 image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it
 	@tools/image "$(IMAGE)" $(ARGS)
 
-reference: setup ## Write docs/reference/metrics.md and docs/reference/status-json.md from the code
-	$(BIN)/python tools/reference.py metrics >docs/reference/metrics.md
-	$(BIN)/python tools/reference.py status >docs/reference/status-json.md
+reference: setup ## Write the pages of docs/reference that are made from the code
+	$(BIN)/python tools/reference.py
 
 charts: setup    ## Draw the charts of docs/reference/performance.md from the results of bench-failover, bench-tcp and bench-http
 	$(BIN)/python tools/charts.py build/bench docs/pictures

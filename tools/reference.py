@@ -1,20 +1,18 @@
-"""Write the pages of the reference that are made from the code: `python tools/reference.py PAGE` prints one.
-
-`make site` adds "keys", "options" and "names" to the site. `make reference` writes "metrics" and "status" into docs/.
-"""
+"""Write the pages of docs/reference that are made from the code. `make reference` runs this."""
 
 from __future__ import annotations
 
-import argparse
 import ast
 import inspect
 import json
 import re
+import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
@@ -27,9 +25,26 @@ from kubevip._plugins.registry import PluginRegistry
 from kubevip.status import ProblemKind, ServiceDetail, Status
 from kubevip_commands._grammar import read_grammar
 from kubevip_metrics._observer import Metrics
-from kubevip_source_file._native.shape import KINDS, NativeFile, NativeGroup, NativeLoadBalancer, NativeVirtualIP
+from kubevip_source_file._native.shape import (
+    NativeFile,
+    NativeGroup,
+    NativeHealthCheck,
+    NativeLoadBalancer,
+    NativeVirtualIP,
+)
+from kubevip_source_file._original.shape import OriginalAddress, OriginalFile
 from kubevip_source_file.plugin import FileConfig
 
+ROOT = Path(__file__).parents[1]
+REFERENCE = ROOT / "docs" / "reference"
+DESCRIBED_ELSEWHERE = (
+    BackendCheck,
+    NativeGroup,
+    NativeHealthCheck,
+    NativeLoadBalancer,
+    NativeVirtualIP,
+    OriginalAddress,
+)
 PUBLIC_MODULES = (
     "kubevip",
     *(f"kubevip.{it}" for it in ("abc", "hookspecs", "errors", "control", "status", "cli", "testing")),
@@ -39,7 +54,7 @@ TYPE_NAMES = {
     "int": "whole number",
     "float": "number",
     "bool": "`true` or `false`",
-    "object": "see its section",
+    "object": "see the description",
     "IPv4Address": "IPv4 address",
     "IPv6Address": "IPv6 address",
     "IPv4Network": "IPv4 network",
@@ -53,51 +68,160 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join((first, "|---" * len(head) + "|", *others))
 
 
-def keys_page() -> Iterator[str]:
-    """Yield the paragraphs of the page that lists the keys of the native format."""
-    yield "# All keys"
-    yield "Every key of the native format. [Configuration](configuration.md) explains them, and the other defaults."
-    for title, cls in sections():
-        if rows := list(keys_of(cls)):
-            yield f"## {title}"
-            yield table(("key", "type", "default"), rows)
+#: The pages for the providers of each kind: the page's name, its title, and its introduction.
+PROVIDER_PAGES = {
+    Kind.ELECTION: ("elections", "Elections", "An election decides which node holds a group of virtual IPs."),
+    Kind.ANNOUNCER: (
+        "announcers",
+        "Announcers",
+        "An announcer makes a virtual IP reachable on the node that holds it.",
+    ),
+    Kind.PROXY: ("proxies", "Proxies", "A proxy runs load balancers."),
+    Kind.CHECK: ("checks", "Checks", "A check tests whether a node is healthy enough to hold a group."),
+    Kind.SOURCE: ("sources", "Sources", "A source supplies virtual IPs, load balancers or backends."),
+    Kind.AGENT: ("agents", "Agents", "An agent does a job in the background, on every node that configures it."),
+    Kind.OBSERVER: ("observers", "Observers", "An observer reports what a node does."),
+}
+HOW_TO_READ = (
+    "[Configuration](index.md) explains how to write values. You can edit a key without downtime, unless its\n"
+    'entry says "an edit interrupts". [Hot reload](../hot-reload.md#keys-that-interrupt) says what such an edit interrupts.'
+)
 
 
-def sections() -> Iterator[tuple[str, Any]]:
-    """Yield each part of a file, and the class that it is read into."""
+def file_page() -> Iterator[str]:
+    """Yield the paragraphs of the page for the keys that belong to no provider."""
+    yield "# Groups, virtual IPs and load balancers"
+    yield HOW_TO_READ
+    for title, cls, owner in (
+        ("Top-level keys", NativeFile, ""),
+        ("Groups", NativeGroup, "groups"),
+        ("Health checks of groups", NativeHealthCheck, ""),
+        ("Virtual IPs", NativeVirtualIP, "virtualIPs"),
+        ("Load balancers", NativeLoadBalancer, "loadBalancers"),
+        ("Health checks of backends", BackendCheck, ""),
+    ):
+        yield f"## {title}"
+        yield from describe_class(cls, owner)
+
+
+def original_page() -> Iterator[str]:
+    """Yield the paragraphs of the page for the keys of kube-vip's format."""
+    yield "# Keys of the original format"
+    yield "[The original format](original.md) has an example, and the environment variables that override these keys."
+    yield from describe_class(OriginalFile, "")
+
+
+def providers_page(kind: Kind) -> Iterator[str]:
+    """Yield the paragraphs of the page for the providers of one kind."""
+    section, title, introduction = PROVIDER_PAGES[kind]
     registry = PluginRegistry.load()
-    yield "The file", NativeFile
-    yield "`groups.NAME`", NativeGroup
-    yield "`virtualIPs[]`", NativeVirtualIP
-    yield "`loadBalancers[]`", NativeLoadBalancer
-    yield "`loadBalancers[].healthCheck`", BackendCheck
-    for name, provider in registry.providers(Kind.CHECK).items():
-        yield f"`groups.NAME.healthCheck` with `type: {name}`", provider.config
-    for section, kind in KINDS.items():
-        for name, provider in registry.providers(kind).items():
-            if provider.config not in (FileConfig, StaticConfig):  # no file names these
-                yield f"`{section}.{name}`", provider.config
-            if provider.options is not None:
-                place = "virtualIPs[].announce[]" if kind is Kind.ANNOUNCER else "loadBalancers[]"
-                yield f"`{place}.{name}`", provider.options
+    yield f"# {title}"
+    yield introduction
+    yield HOW_TO_READ
+    for name, provider in sorted(registry.providers(kind).items()):
+        if provider.config in (FileConfig, StaticConfig):
+            continue  # no file names these
+        yield f"## {name}"
+        extra = read_extras().get(f"{kind.value}.{name}")
+        yield f"Needs the [extra](../extras.md) `{extra}`." if extra else "Needs no extra."
+        if kind is Kind.CHECK:
+            yield f"Write these keys in `groups.NAME.healthCheck`, beside `type: {name}`."
+        elif attrs.fields(provider.config):
+            yield f"Write these keys in `{section}.{name}`."
+        yield from describe_class(provider.config, f"{kind.value} {name}")
+        if provider.options is not None:
+            place = "virtualIPs[].announce[]" if kind is Kind.ANNOUNCER else "loadBalancers[]"
+            yield f"### Options of {name}"
+            yield f"Write these keys in `{place}.{name}`."
+            yield from describe_class(provider.options, f"{kind.value} {name} options")
 
 
-def keys_of(cls: Any, prefix: str = "") -> Iterator[tuple[str, str, str]]:
-    """Yield the name, type and default of each key of a class, and of the classes within it."""
+def describe_class(cls: Any, owner: str) -> Iterator[str]:
+    """Yield the introduction and the keys of a class. `owner` names its row in the table of keys that interrupt."""
+    yield prose(inspect.getdoc(cls) or "")
+    interrupting = read_interrupting_keys().get(owner, [])
+    entries = list[str]()
+    for key, field, meaning in keys_of(cls):
+        facts = [show_type(field.type), show_default(field)]
+        path = key.replace("[]", "") + "."
+        if any(not it or path.startswith(f"{it}.") for it in interrupting):
+            facts.append("an edit interrupts")
+        if "old_key" in field.metadata:
+            facts.append(f"also spelled `{field.metadata['old_key']}`")
+        entries.append(f"- **`{key}`** ({'; '.join(filter(None, facts))}). {plain(' '.join(meaning.split()))}")
+    yield "\n".join(entries)
+
+
+@cache
+def read_interrupting_keys() -> dict[str, list[str]]:
+    """Return the keys whose edit interrupts, by owner; "" stands for all.
+
+    tests/integration/test_edits.py compares that table with what a running daemon does.
+    """
+    listed = (REFERENCE / "hot-reload.md").read_text().partition("## Keys that interrupt")[2]
+    found = dict[str, list[str]]()
+    for owner, keys in re.findall(r"^\| (.+?) \| (.+?) \|", listed, re.MULTILINE):
+        found.setdefault(owner.replace("`", ""), []).extend(re.findall(r"`(.+?)`", keys) or [""])
+    return found
+
+
+def keys_of(cls: Any, prefix: str = "") -> Iterator[tuple[str, attrs.Attribute[Any], str]]:
+    """Yield the name, field and description of each key of a class, and of the classes within it."""
+    meanings = dict[str, str]()
+    for base in filter(attrs.has, reversed(cls.__mro__)):
+        body = getattr(definitions(base.__module__)[base.__name__][0], "body", ())
+        lines = inspect.getsource(import_module(base.__module__)).splitlines()
+        meanings |= {name: meaning for name, (_, meaning) in members(body, lines)}
     for field in attrs.fields(attrs.resolve_types(cls)):
         if field.init:
             key = prefix + key_of(field)
-            yield f"`{key}`", show_type(field.type), show_default(field)
+            yield key, field, meanings[field.name]
             yield from keys_within(field.type, key)
 
 
-def keys_within(kind: Any, key: str) -> Iterator[tuple[str, str, str]]:
-    """Yield the keys below `key`, whose value has the type `kind`."""
-    if isinstance(kind, type) and attrs.has(kind):
+def keys_within(kind: Any, key: str) -> Iterator[tuple[str, attrs.Attribute[Any], str]]:
+    """Yield the keys below `key`, whose value has the type `kind`, unless that type is described elsewhere."""
+    if isinstance(kind, type) and attrs.has(kind) and kind not in DESCRIBED_ELSEWHERE:
         yield from keys_of(kind, f"{key}.")
     steps: dict[object, str] = {tuple: "[]", Mapping: ".NAME", dict: ".NAME"}
     for inner in get_args(kind):
         yield from keys_within(inner, key + steps.get(get_origin(kind), ""))
+
+
+def read_project(directory: Path) -> dict[str, Any]:
+    """Return the table `project` of the pyproject.toml in a directory."""
+    project: dict[str, Any] = tomllib.loads((directory / "pyproject.toml").read_text())["project"]
+    return project
+
+
+def read_extras() -> dict[str, str]:
+    """Return the extra that brings each provider and command, by names such as "election.raft"."""
+    return {name: it.replace("_", "-") for name, it in read_project(ROOT)["entry-points"]["kubevip.extras"].items()}
+
+
+def extras_page() -> Iterator[str]:
+    """Yield the paragraphs of the page that lists the extras."""
+    yield "# Extras"
+    yield (
+        "Each feature of kubevip is an *extra*, which you name when you install kubevip from wheels, as in\n"
+        "`dist/install DIRECTORY raft,arp,tcp`. Without extras, kubevip reads a configuration and has the election\n"
+        "`single`. If a configuration needs an extra that is missing, the error names that extra."
+    )
+    yield "The extra `all` lacks only `envoy` and `listen`. `listen` needs scapy, which is [under the GPL](licence.md)."
+    rows = list[tuple[str, str, str]]()
+    for extra, requirements in sorted(read_project(ROOT)["optional-dependencies"].items()):
+        names = [name.split(".") for name, it in read_extras().items() if it == extra]
+        features = ", ".join(f"{kind} `{name}`" for kind, name in names)
+        rows.append((f"`{extra}`", features, ", ".join(f"`{it}`" for it in requirements)))
+    yield table(("extra", "features", "installs"), rows)
+
+
+def chart_page() -> Iterator[str]:
+    """Yield the paragraphs of the page that shows the chart's values."""
+    values = (ROOT / "tools/helm/values.yaml").read_text().replace("@REPOSITORY@", "kubevip")
+    yield "# Values of the Helm chart"
+    yield "These are all values of the chart, with their defaults. [Manifests](manifests.md) says how to get the chart."
+    yield f"```yaml\n{values}```"
 
 
 def show_type(kind: Any) -> str:
@@ -111,7 +235,7 @@ def show_type(kind: Any) -> str:
     if origin is Literal:
         return ", ".join(f"`{it}`" for it in inner)
     if origin is tuple:
-        return f"list ({show_type(inner[0])})"
+        return f"list, each entry: {show_type(inner[0])}"
     if origin in (Mapping, dict) or attrs.has(kind):
         return "mapping"
     if isinstance(kind, type) and issubclass(kind, Enum):
@@ -128,13 +252,13 @@ def show_default(field: attrs.Attribute[Any]) -> str:
     if value in (None, "", (), {}) or attrs.has(type(value)) or hasattr(value, "factory"):
         return ""
     if isinstance(value, int | float) and Duration in (field.type, *get_args(field.type)):
-        return f"`{value:g}s`"
-    return f"`{json.dumps(value.value if isinstance(value, Enum) else value, default=str)}`"
+        return f"default `{value:g}s`"
+    return f"default `{json.dumps(value.value if isinstance(value, Enum) else value, default=str)}`"
 
 
 def options_page() -> Iterator[str]:
     """Yield the paragraphs of the page that lists all commands with their options."""
-    yield "# All options"
+    yield "# Command-line options"
     yield "Every command, as `--help` describes it. [Commands](commands.md) has examples and exit codes."
     for syntax in read_grammar():
         yield f"## {' '.join(syntax.path)}"
@@ -166,8 +290,8 @@ def metrics_page() -> Iterator[str]:
     head = ("metric", "type", "labels", "meaning")
     yield "# Metrics"
     yield (
-        "The extra `metrics` serves these to Prometheus; [operations.md](operations.md#metrics) says how to switch it\n"
-        "on. Those whose names begin with `process_` are about the control process, and are not listed here."
+        "The extra `metrics` serves these to Prometheus. [Monitoring](../how-to/operate/monitoring.md) says how\n"
+        "to enable it. It also serves the usual `process_` metrics of the control process, which are not listed here."
     )
     yield table(head, sorted(row for row in rows if row[0].startswith("`kubevip_")))
     yield "With `kubeVipNames` also these, which dashboards of kube-vip read:"
@@ -234,8 +358,8 @@ def json_type(kind: Any) -> str:
 
 def names_page() -> Iterator[str]:
     """Yield the paragraphs of the page that explains the public names, from their source."""
-    yield "# All public names"
-    yield "The names that [plugins](plugins.md) and [programs](programs.md) may use. They stay in every release."
+    yield "# Plugin API"
+    yield "The names that [plugins](../how-to/extend/first-plugin.md) and [programs](../how-to/extend/follow-the-election.md) may use. They stay in every release."
     for module in map(import_module, PUBLIC_MODULES):
         yield f"## `{module.__name__}`"
         yield prose(module.__doc__ or "")
@@ -299,19 +423,22 @@ def prose(docstring: str) -> str:
     return "\n\n".join(it if it.startswith("    ") else plain(it) for it in re.split(r"\n{2,}", text.strip("\n")))
 
 
-def main() -> None:
-    """Print the page that the command line names."""
+def write_pages() -> dict[str, str]:
+    """Return the text of each page, by its path below docs/reference."""
     pages = {
-        "keys": keys_page,
-        "options": options_page,
-        "metrics": metrics_page,
-        "status": status_page,
-        "names": names_page,
+        "configuration/file.md": file_page(),
+        "configuration/original-keys.md": original_page(),
+        **{f"configuration/{name}.md": providers_page(kind) for kind, (name, *_) in PROVIDER_PAGES.items()},
+        "cli.md": options_page(),
+        "chart.md": chart_page(),
+        "extras.md": extras_page(),
+        "metrics.md": metrics_page(),
+        "status-json.md": status_page(),
+        "plugin-api.md": names_page(),
     }
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("page", choices=pages)
-    print(*filter(None, pages[parser.parse_args().page]()), sep="\n\n")
+    return {path: "\n\n".join(filter(None, paragraphs)) + "\n" for path, paragraphs in pages.items()}
 
 
 if __name__ == "__main__":
-    main()
+    for page, content in write_pages().items():
+        (REFERENCE / page).write_text(content)

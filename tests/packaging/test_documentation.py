@@ -84,25 +84,14 @@ def test_pages_contain_no_placeholder(page: Path) -> None:
 
 def whole_files(page: str) -> Iterator[str]:
     for block in blocks(page, "yaml"):
-        if re.search(r"^(apiVersion|localPeer|singleNode|vip):", block, re.MULTILINE):
+        if re.search(r"^(apiVersion: kubevip|localPeer:|singleNode:)", block, re.MULTILINE):
             yield block
 
 
-@pytest.mark.parametrize(
-    "page",
-    [
-        "README.md",
-        "docs/how-to/install/bare-metal.md",
-        "docs/how-to/serve/follow-a-service.md",
-        "docs/reference/configuration.md",
-        "docs/reference/configuration-original.md",
-        "docs/how-to/install/control-plane.md",
-        "docs/how-to/migrate/from-keepalived.md",
-        "docs/tutorial/first-address.md",
-        "docs/how-to/serve/two-nodes.md",
-        "docs/how-to/serve/bgp.md",
-    ],
-)
+PAGES_WITH_FILES = [str(page.relative_to(ROOT)) for page in PAGES if any(whole_files(page))]
+
+
+@pytest.mark.parametrize("page", PAGES_WITH_FILES)
 def test_check_accepts_the_files_in_the_documentation(page: str) -> None:
     files = list(whole_files(page))
     assert files
@@ -129,15 +118,15 @@ def keys_of(cls: type) -> set[str]:
 def test_every_key_without_a_table_is_documented(cls: type[Any]) -> None:
     assert (
         keys_of(cls)
-        - code_words("docs/reference/configuration.md")
-        - code_words("docs/reference/configuration-original.md")
+        - code_words("docs/reference/configuration/file.md")
+        - code_words("docs/reference/configuration/original.md")
         == set()
     )
 
 
 def test_every_variable_of_the_original_format_is_documented() -> None:
     names = {*environment.OVERRIDES, *environment.OBSOLETE}
-    assert names - code_words("docs/reference/configuration-original.md") == set()
+    assert names - code_words("docs/reference/configuration/original.md") == set()
 
 
 # Commands

@@ -38,7 +38,7 @@ def plugins_of(text: str) -> set[str]:
 
 def lines_with_files():
     """Yield the extras of each install line, and the file that stands nearest to it."""
-    for page in sorted((ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.yaml"))):
+    for page in sorted((ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.yaml"))):
         text = page.read_text()
         files = {0: text} if page.suffix == ".yaml" else {it.start(): it[1] for it in _FILE.finditer(text)}
         for line in _INSTALL.finditer(text):

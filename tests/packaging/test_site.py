@@ -23,7 +23,7 @@ def checkout(tmp_path: Path) -> Path:
     for name in ("docs", "examples"):
         shutil.copytree(ROOT / name, tmp_path / name)
     (tmp_path / "tools").mkdir()
-    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "LICENSE", "tools/site", "tools/reference.py"):
+    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "LICENSE", "tools/site"):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / ".venv").symlink_to(ROOT / ".venv")
     return tmp_path
@@ -39,7 +39,8 @@ def test_site_holds_every_page_and_what_pages_link_to(checkout: Path) -> None:
     site = checkout / "build" / "site"
     home = (site / "index.html").read_text()
     navigation = home[home.index("<nav") : home.index("<article")]
-    assert [it.stem for it in ROOT.glob("docs/*.md") if f'/docs/{it.stem}.html"' not in navigation] == ["index"]
+    pages = [it.relative_to(ROOT).with_suffix(".html") for it in ROOT.glob("docs/*/**/*.md")]
+    assert [str(it) for it in pages if f'/{it}"' not in navigation] == []
     broken = [
         f"{page.relative_to(site)}: {target}"
         for page in site.rglob("*.html")
@@ -48,13 +49,13 @@ def test_site_holds_every_page_and_what_pages_link_to(checkout: Path) -> None:
         if not urlsplit(target).scheme and not (page.parent / unquote(urlsplit(target).path)).exists()
     ]
     assert broken == []
-    assert "backends[].weight" in (site / "docs" / "all-keys.html").read_text()
-    assert "--state-dir DIR" in (site / "docs" / "all-options.html").read_text()
+    assert "backends[].weight" in (site / "docs/reference/configuration/file.html").read_text()
+    assert "--state-dir DIR" in (site / "docs/reference/cli.html").read_text()
 
 
 def test_site_is_refused_for_a_broken_anchor(checkout: Path) -> None:
     with (checkout / "docs" / "reference/licence.md").open("a") as page:
-        page.write("\n[keys](operations.md#no-such-heading)\n")
+        page.write("\n[keys](commands.md#no-such-heading)\n")
     result = build(checkout)
     assert result.returncode == 1
     assert "anchor does not exist" in result.stderr

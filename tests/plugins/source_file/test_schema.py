@@ -29,7 +29,7 @@ def find_examples():
     for file in sorted(ROOT.glob("examples/*.yaml")):
         if file.name not in ("prometheus-rules.yaml", "compose.yaml"):
             yield file.name, file.read_text()
-    for page in sorted([ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("plugins/*/README.md")]):
+    for page in sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("plugins/*/README.md")]):
         if page.name.startswith("plugin"):  # their providers are not installed
             continue
         for index, block in enumerate(re.findall(r"^```yaml\n(.*?)^```$", page.read_text(), re.M | re.S)):
