@@ -84,7 +84,7 @@ PROVIDER_PAGES = {
 }
 HOW_TO_READ = (
     "[Configuration](index.md) explains how to write values. You can edit a key without downtime, unless its\n"
-    'entry says "an edit interrupts". [Hot reload](../hot-reload.md#keys-that-interrupt) says what such an edit interrupts.'
+    'entry says "an edit interrupts". [Hot reload](../hot-reload.md#keys-that-interrupt) has the details.'
 )
 
 
@@ -359,7 +359,10 @@ def json_type(kind: Any) -> str:
 def names_page() -> Iterator[str]:
     """Yield the paragraphs of the page that explains the public names, from their source."""
     yield "# Plugin API"
-    yield "The names that [plugins](../how-to/extend/first-plugin.md) and [programs](../how-to/extend/follow-the-election.md) may use. They stay in every release."
+    yield (
+        "[Plugins](../how-to/extend/first-plugin.md) and [programs](../how-to/extend/follow-the-election.md) may use\n"
+        "these names. Every later release keeps them."
+    )
     for module in map(import_module, PUBLIC_MODULES):
         yield f"## `{module.__name__}`"
         yield prose(module.__doc__ or "")
