@@ -32,7 +32,7 @@ from kubevip_source_file._native.shape import (
     NativeLoadBalancer,
     NativeVirtualIP,
 )
-from kubevip_source_file._original.shape import OriginalAddress, OriginalFile
+from kubevip_source_file._original.shape import OriginalAddress, OriginalFile, OriginalPeer
 from kubevip_source_file.plugin import FileConfig
 
 ROOT = Path(__file__).parents[1]
@@ -109,6 +109,8 @@ def original_page() -> Iterator[str]:
     yield "# Keys of the original format"
     yield "[The original format](original.md) has an example, and the environment variables that override these keys."
     yield from describe_class(OriginalFile, "")
+    yield "## Keys of a peer"
+    yield from describe_class(OriginalPeer, "")
 
 
 def providers_page(kind: Kind) -> Iterator[str]:

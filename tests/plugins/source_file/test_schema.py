@@ -30,7 +30,7 @@ def find_examples():
         if file.name not in ("prometheus-rules.yaml", "compose.yaml"):
             yield file.name, file.read_text()
     for page in sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("plugins/*/README.md")]):
-        if page.name.startswith("plugin"):  # their providers are not installed
+        if page.parent.name == "extend":  # their providers are not installed
             continue
         for index, block in enumerate(re.findall(r"^```yaml\n(.*?)^```$", page.read_text(), re.M | re.S)):
             if re.search(r"^(apiVersion: kubevip/v1|localPeer:|singleNode:)", block, re.M):
