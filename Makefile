@@ -14,7 +14,7 @@ IN_PARALLEL := --numprocesses auto --dist worksteal --quiet
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb image release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -57,10 +57,10 @@ test-cluster: setup ## As root: the documentation's commands in such clusters; T
 chart: setup     ## Write the Helm chart and the plain manifests into dist/
 	@$(BIN)/python tools/manifests.py dist
 
-test-machines: setup ## As root: the commands of bare-metal.md on a virtual machine, beside real firewalls; see tools/machines
+test-machines: setup ## As root: packages, role and wheels on a virtual machine and in other root file systems; see tools/machines
 	@tools/machines/machines prepare
 	@$(PYTEST) --timeout 1800 --verbose --exitfirst $(ARGS) \
-		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),package role bare_metal))
+		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),package role rpm roots bare_metal))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
@@ -81,7 +81,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 
@@ -94,10 +94,13 @@ wheels:          ## Build the distributions into dist/
 	@tools/setup build
 	@tools/wheels dist
 
-deb:             ## Build the Debian package for this system into dist/; EXTRAS=k8s adds extras
+deb:             ## Build only the .deb of make packages
+	@$(MAKE) --no-print-directory packages FORMATS=deb
+
+packages:        ## Build .deb, .rpm and .tar.gz into dist/; ARCHITECTURES="arm64 armhf" for other CPUs, EXTRAS=k8s adds extras
 	@tools/setup run
 	@tools/wheels dist >/dev/null
-	@tools/deb/build dist $(EXTRAS)
+	@$(BIN)/python tools/packages.py dist --formats $(or $(FORMATS),deb rpm tar) --architectures $(ARCHITECTURES) --extras "$(EXTRAS)"
 
 release: setup   ## Write all files of a release into dist/release; ARGS goes to the image's builder
 	@tools/release dist/release $(ARGS)

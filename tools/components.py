@@ -1,16 +1,20 @@
 """Print the components of the wheels in FOLDER as a CycloneDX bill of materials: components.py FOLDER.
 
 These are kubevip's distributions, and all that their extras bring on this platform, in the tested versions. The image
-and the Debian package have a part of them. Python and the image's base system are not listed.
+and the packages have a part of them. The list also has the Python and the C libraries of each package in FOLDER. The
+image's base system is not listed.
 """
 
 import json
+import platform
 import re
 import subprocess
 import sys
+import tarfile
 import tempfile
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from project import URL, VERSION
 
@@ -37,11 +41,33 @@ def describe(metadata: dict[str, Any]) -> dict[str, Any]:
     return component | {"licenses": [{"license": {"name": it}} for it in names]}
 
 
+def describe_runtime(archive: Path) -> list[dict[str, Any]]:
+    """Return a component for each of Debian's packages of which an archive of packages.py has files."""
+    architecture = archive.name.removesuffix(".tar.gz").rpartition("-")[2]
+    system = platform.freedesktop_os_release()["ID"]
+    with tarfile.open(archive) as files:
+        listing = files.extractfile(next(it for it in files if it.name.endswith("/licenses/packages.json")))
+        assert listing is not None
+        packages: list[dict[str, str]] = json.load(listing)
+    return [
+        {
+            "type": "library",
+            "name": it["name"],
+            "version": it["version"],
+            "purl": f"pkg:deb/{system}/{quote(it['name'])}@{quote(it['version'])}?arch={architecture}",
+            "licenses": [{"expression": it["license"]}],
+        }
+        for it in packages
+    ]
+
+
 if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     product = {"type": "application", "name": "kubevip", "version": VERSION}
     links = {"externalReferences": [{"type": "website", "url": URL}]} if URL else {}
     components = sorted(map(describe, resolve(Path(sys.argv[1]))), key=lambda it: str(it["name"]))
+    for archive in sorted(Path(sys.argv[1]).glob("kubevip-*-linux-*.tar.gz")):
+        components += describe_runtime(archive)
     head = {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "metadata": {"component": product | links}}
     print(json.dumps(head | {"components": components}, indent=1))

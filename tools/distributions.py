@@ -50,7 +50,8 @@ def build_all(out: Path, *, with_sdists: bool) -> None:
     """Build into `out`, and remove the distributions of other versions there: `install` takes every wheel."""
     out.mkdir(parents=True, exist_ok=True)
     for older in (*out.glob("kubevip*.whl"), *out.glob("kubevip*.tar.gz")):
-        older.unlink()
+        if "-linux-" not in older.name:  # an archive of packages.py
+            older.unlink()
     commit = find_commit()
     for folder in (*PARTS, ROOT):
         with tempfile.TemporaryDirectory() as copy:

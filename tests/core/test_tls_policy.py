@@ -20,7 +20,6 @@ EXCEPTIONS = {
     "core/src/kubevip_keeper/tls.py",
     "libs/dataplane/src/kubevip_dataplane/description.py",  # tests a list of ciphers
     "libs/dataplane/src/kubevip_dataplane/pem.py",  # tests files
-    "libs/k8s_client/src/kubevip_k8s/_login/loader.py",  # lists the CAs of the machine
     "plugins/election_raft/src/kubevip_election_raft/_tls/keys.py",  # members accept only TLS 1.3, and their own CA
     "plugins/import/src/kubevip_import/_haproxy/binds.py",  # tests a list of ciphers
 }

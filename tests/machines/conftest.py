@@ -7,7 +7,7 @@ import os
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from tests.machines.fleet import LATER, Fleet, build_package
+from tests.machines.fleet import LATER, Fleet, build_packages, build_released_package, only
 from tests.machines.machines import MEMBERS, Machines
 
 from kubevip import __version__
@@ -49,15 +49,30 @@ def fleet(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def package(tmp_path_factory):
-    """The Debian package of this checkout."""
-    return build_package(tmp_path_factory.mktemp("package"), __version__)
+def packages(tmp_path_factory):
+    """A directory with the packages of this checkout."""
+    return build_packages(tmp_path_factory.mktemp("packages"), __version__)
 
 
 @pytest.fixture(scope="session")
-def later_package(tmp_path_factory):
-    """The package of a later release."""
-    return build_package(tmp_path_factory.mktemp("package"), LATER)
+def later_packages(tmp_path_factory):
+    """The packages of a later release, which has another Python, C library and OpenSSL."""
+    return build_packages(tmp_path_factory.mktemp("packages"), LATER, debian="trixie")
+
+
+@pytest.fixture(scope="session")
+def package(packages):
+    return only(packages, "*.deb")
+
+
+@pytest.fixture(scope="session")
+def later_package(later_packages):
+    return only(later_packages, "*.deb")
+
+
+@pytest.fixture(scope="session")
+def released_package(tmp_path_factory):
+    return build_released_package(tmp_path_factory.mktemp("released"))
 
 
 def pytest_exception_interact(node, report):

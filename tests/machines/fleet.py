@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -77,13 +78,13 @@ class Fleet(Machines):
             (self.folder / "bin" / name).chmod(0o755)
 
     def at_desk(self, script: str) -> str:
-        """Run commands on the administrator's machine. `make deb` has run for all tests, so it does nothing here."""
+        """Run commands on the administrator's machine. `make` has run for all tests, so it does nothing here."""
         variables = f"PATH={self.folder}/bin:$PATH LC_ALL=C.UTF-8 ANSIBLE_TIMEOUT=120 ANSIBLE_PIPELINING=1"
         home = shlex.quote(f"{self.folder}/.ansible")
         return self.sh("client", f"cd {self.folder}; export {variables} ANSIBLE_HOME={home}; make() {{ :; }}\n{script}")
 
     def offer(self, package) -> None:
-        for older in self.folder.glob("dist/*.deb"):
+        for older in self.folder.glob("dist/*"):
             older.unlink()
         shutil.copy(package, self.folder / "dist")
 
@@ -123,9 +124,36 @@ class Fleet(Machines):
         print(f"the client made {log.read_text().split()[-1]} connections, and lost none")
 
 
-def build_package(folder, version: str):
-    """Return the package of this checkout, under that version."""
+def build_packages(folder, version: str, options: str = "", debian: str = ""):
+    """Return a directory with the packages of this checkout, under that version.
+
+    :param debian: the release whose Python they get; by default that of this machine.
+    """
     copy_as_release(folder, version)
-    subprocess.run("tools/wheels dist >/dev/null && tools/deb/build dist", shell=True, cwd=folder, check=True)
-    (package,) = folder.glob("dist/*.deb")
-    return package
+    variables = os.environ | {"COMPRESSION": "1"}
+    if debian:
+        (folder / "sources.list").write_text(f"deb {find_mirror()} {debian} main\n")
+        (folder / "apt.conf").write_text(f'Dir::Etc::sourcelist "{folder}/sources.list"; Dir::Etc::sourceparts "-";\n')
+        variables["APT_CONFIG"] = str(folder / "apt.conf")
+    command = f"tools/wheels dist >/dev/null && .venv/bin/python tools/packages.py dist {options}"
+    subprocess.run(command, shell=True, cwd=folder, env=variables, check=True)
+    return folder / "dist"
+
+
+def build_released_package(folder):
+    """Return the Debian package of the last release, built by that release's own tools."""
+    commit = re.search(r"^RELEASED := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
+    subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=folder, check=True)
+    subprocess.run(["make", "deb"], cwd=folder, check=True)
+    return only(folder / "dist", "*.deb")
+
+
+def find_mirror() -> str:
+    """Return the address from which this machine gets Debian's packages."""
+    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[0]
+
+
+def only(folder, pattern: str):
+    (file,) = folder.glob(pattern)
+    return file

@@ -28,10 +28,11 @@ class CommandError(OSError):
     """A command failed; for `eventually` that means not yet."""
 
 
-def documented(heading: str, language: str = "console") -> list[str]:
+def documented(heading: str, language: str = "console", page: str = "bare-metal") -> list[str]:
     """Return the blocks of a section of the manual; those of a console as scripts, without prompts and output."""
-    page = (ROOT / "docs" / "how-to/install/bare-metal.md").read_text()
-    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    text = (ROOT / f"docs/how-to/install/{page}.md").read_text()
+    level = "###" if f"\n### {heading}\n" in text else "##"
+    section = re.split(rf"\n(?:##|{level}) ", text.partition(f"\n{level} {heading}\n")[2])[0]
     blocks = re.findall(rf"^```{language}\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     assert blocks, heading
     if language != "console":

@@ -1,4 +1,4 @@
-"""docs/how-to/install/bare-metal.md on a real machine, beside its firewalls, its network manager and its hypervisor."""
+"""wheels.md and firewall.md on a real machine, beside its firewalls, its network manager and its hypervisor."""
 
 import json
 import re
@@ -64,7 +64,7 @@ def assert_all_is_well(machines, *ports):
 
 
 def test_manual_installs_configures_and_makes_keys(machines):
-    (build,) = documented("1. Build the wheels")
+    (build,) = documented("1. Build the wheels", page="wheels")
     at_desk(machines, f"rm -rf dist\n{build}\nmv kubevip.tar {machines.folder}", ROOT)
     download = "pip download -q -d wheelhouse --only-binary :all: -c dist/constraints.txt --find-links dist"
     wanted = f"--python-version 3.11 pip 'kubevip[raft,arp,tcp,{MORE_EXTRAS}]'"
@@ -72,9 +72,10 @@ def test_manual_installs_configures_and_makes_keys(machines):
     machines.start("client", f"{sys.executable} -m http.server 8000", "files.log")
     eventually(lambda: machines.sh("n1", f"curl -sfO http://{CLIENT}:8000/kubevip.tar; echo done"), "the wheels")
     machines.sh("n1", "cat >/etc/pip.conf", PIP_CONF)  # the guest reaches no package index
-    machines.sh("n1", *documented("2. Install, on each machine"))
-    machines.configure(*documented("3. Configure", "yaml"))
-    keys, check = documented("4. Keys")
+    machines.sh("n1", *documented("2. Install kubevip on each machine", page="wheels"))
+    machines.configure(*documented("3. Write the configuration", "yaml", "wheels"))
+    (keys,) = documented("4. Create the certificates", page="wheels")
+    (check,) = documented("5. Check the configuration", page="wheels")
     at_desk(machines, SSH + keys)
     assert "ok: config.yaml" in machines.sh("n1", check)
 
@@ -99,7 +100,7 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
     assert f"firewall: firewalld blocks port 6443/tcp to {VIP}" in machines.doctor()
     machines.sh("n1", "firewall-cmd --permanent --add-port 6444/tcp")  # for the backend
     commands = machines.open_firewall()
-    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "how-to/install/bare-metal.md").read_text())
+    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "how-to/install/firewall.md").read_text())
     assert set(shown) <= set(commands)
     for node in MEMBERS:
         (machines.folder / f"www-{node}").mkdir()
@@ -109,7 +110,7 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
         machines.start(node, f"{KUBEVIP} run --config {node}.yaml {state}", f"{node}.log")
     machines.sh("n1", "cat >/etc/nginx/sites-enabled/default", "server { listen 6444; return 200 n1; }")
     machines.sh("n1", "systemctl enable --now nginx")
-    machines.sh("n1", *documented("6. Start"))
+    machines.sh("n1", *documented("6. Start kubevip", page="wheels"))
     machines.move_to("n1")
     assert_all_is_well(machines)
     eventually(lambda: systemd_says(machines) == f"holds api ({VIP})", "the line of systemctl status")
@@ -126,7 +127,7 @@ def test_doctor_names_a_port_that_was_closed_later(machines):
 
 
 def test_firewalld_works_beside_the_fence_and_proxy_nft(machines):
-    machines.sh("n1", f"dist/install /opt/kubevip/0.2.0 {MORE_EXTRAS}")
+    machines.sh("n1", f"dist/install /opt/kubevip/0.3.0 {MORE_EXTRAS}")
     machines.sh("n1", "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/forward.conf; sysctl --system")
     for node in MEMBERS:
         machines.sh(node, "sysctl net.ipv4.ip_forward=1")
@@ -261,17 +262,17 @@ def test_saved_firewall_loads_and_survives_a_reboot(machines):
 
 
 def test_daemon_and_ping_work_without_root(machines):
-    (settings,) = documented("Without root", "ini")
+    (settings,) = documented("Run without root", "ini")
     machines.sh("n1", "cat >/etc/systemd/system/kubevip.service.d/override.conf; systemctl daemon-reload", settings)
     check = "{type: exec, command: [ping, -c1, 192.168.0.71], interval: 30s, timeout: 25s}"
     machines.configure(f"{machines.config}groups: {{api: {{healthCheck: {check}}}}}\n")
-    machines.sh("n1", *documented("Without root"))
+    machines.sh("n1", *documented("Run without root"))
     machines.move_to("n1")
     assert_all_is_well(machines, 6443, 80)
 
 
 def test_uninstalling_leaves_nothing(machines):
-    machines.sh("n1", *documented("Uninstall"))
+    machines.sh("n1", *documented("Uninstall", page="wheels"))
     assert "kubevip" not in machines.sh("n1", "nft list tables; ps -e -o args=")
     eventually(lambda: machines.holders() in (["n2"], ["n3"]), "another holder")
     machines.wait_until_served()

@@ -10,6 +10,8 @@ from tests.machines.machines import VIP, CommandError, documented, eventually
 
 from kubevip import __version__
 
+KEEPER_PYTHON = "readlink /proc/$(systemctl show --value --property MainPID kubevip)/exe"
+
 
 def install(fleet, node, package):
     fleet.offer(package)
@@ -28,7 +30,7 @@ def test_lintian_accepts_the_package(package):
 
 def test_manual_gives_three_machines_an_address_with_keys(fleet, package):
     fleet.offer(package)
-    (commands,) = documented("Three machines")
+    commands = "\n".join(documented("Three machines"))
     fleet.at_desk(with_slow_timing(commands))
     fleet.wait_for_three_members()
     for node in NODES:
@@ -46,6 +48,7 @@ def test_package_upgrades_under_a_client_that_loses_nothing(fleet, later_package
             assert "NOT upgraded" not in install(fleet, node, later_package)
             assert fleet.status(node)["version"] == LATER
             assert fleet.holders() == ["n1"]
+            eventually(lambda: LATER in fleet.sh(node, KEEPER_PYTHON), "the keeper on the new Python")  # noqa: B023
         assert builds(fleet, "n1") == [__version__, LATER]  # the old worker still has the client's connection
 
 
@@ -102,6 +105,21 @@ def test_removal_leaves_no_address_and_no_table(fleet):
         assert fleet.sh(node, "find /etc /usr/lib /var/lib -maxdepth 4 -name '*kubevip*'") == ""
 
 
+def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
+    fleet.offer(released_package)
+    fleet.at_desk("rm -r keys\n" + with_slow_timing("\n".join(documented("Three machines"))))
+    fleet.wait_for_three_members()
+    for node in NODES:
+        fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)
+    fleet.move_to("n1")
+    with fleet.under_a_client():
+        for node in NODES:
+            assert "NOT upgraded" not in install(fleet, node, package)
+            assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
+    for node in NODES:
+        fleet.sh(node, "apt-get purge -y kubevip")
+
+
 def test_manual_gives_a_pair_an_address(fleet, package):
     """The machines keep their names, and an emulated one needs a longer interval."""
     fleet.offer(package)
@@ -110,7 +128,7 @@ def test_manual_gives_a_pair_an_address(fleet, package):
     (fleet.folder / "config.yaml").write_text(file)
     for node in ("n1", "n2"):
         fleet.sh(node, "rm kubevip*.deb; systemctl start nginx")
-    fleet.at_desk(*documented("Two machines"))
+    fleet.at_desk("\n".join(documented("Two machines")))
     eventually(lambda: all(fleet.status(node)["groups"] for node in ("n1", "n2")), "both daemons")
     fleet.wait_for_one_holder()
     (holder,) = fleet.holders()

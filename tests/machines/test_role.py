@@ -11,7 +11,10 @@ from tests.machines.machines import CommandError, documented
 from kubevip import __version__
 
 PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/ansible.md").read_text(), re.MULTILINE)[1]
-CONFIG = with_slow_timing(documented("3. Configure", "yaml")[0]).partition("loadBalancers:")[0] + BALANCER
+CONFIG = (
+    with_slow_timing(documented("3. Write the configuration", "yaml", "wheels")[0]).partition("loadBalancers:")[0]
+    + BALANCER
+)
 
 
 def play(fleet, options=""):
@@ -95,7 +98,7 @@ def test_role_signs_new_keys_by_the_same_ca_only(fleet):
 
 
 def test_role_restarts_a_node_after_a_refused_upgrade(fleet, package):
-    """A node without a fence cannot upgrade without a gap."""
+    """A node without a fence cannot upgrade without downtime."""
     (fleet.folder / "config.yaml").write_text(CONFIG + "announcers: {address: {fence: 'off'}}\n")
     play(fleet, "--limit n3 -e kubevip_restart=true")
     fleet.offer(package)

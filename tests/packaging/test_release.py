@@ -1,10 +1,9 @@
-"""`make release`, its Debian package and its workflow. tests/machines installs the package."""
+"""`make release`, its packages and its workflow. tests/machines installs the packages."""
 
 from __future__ import annotations
 
 import json
 import os
-import platform
 import re
 import shutil
 import subprocess
@@ -19,9 +18,12 @@ from tests.checkout import PARTS
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 
 from .conftest import LATER_CORE, ROOT, copy_as_release, run
+from .in_root import fail_over
 
 VERSION, URL, REGISTRY = "7.8.9", "https://example.org/kubevip", "registry.example/team"
 WORKFLOW = ROOT / ".github/workflows/release.yml"
+CURRENT = "/opt/kubevip/current"
+CHROOT = ("unshare", "--user", "--map-root-user", "--root")
 
 #: No base image can be pulled in tests; test_containerfile.py carries out the image's steps.
 BUILDER = '#!/bin/sh\n[ "$1" != save ] || echo "$4" >"$3"\n'
@@ -43,8 +45,9 @@ def release(offline, tmp_path_factory: pytest.TempPathFactory) -> Path:
     # The shared environment has to read the copy's version.
     variables = {"BUILDER": str(copy / "builder"), "TAG": f"v{VERSION}", "PYTHONPATH": str(copy / "core/src")}
     path = {"PATH": f"{Path(sys.executable).parent}:{offline['PATH']}"}
-    # The wheelhouse is for this Python, and the package for the system's.
-    is_same_python = Path("/usr/bin/python3").resolve().name == f"python3.{sys.version_info.minor}"
+    variables |= {"ARCHITECTURES": "", "COMPRESSION": "1"}  # tests/machines builds the other architectures
+    # The wheelhouse is for this Python, and the packages have that of apt.
+    is_same_python = f"Depends: python3.{sys.version_info.minor}\n" in run("apt-cache", "depends", "python3").stdout
     run(copy / "tools/release", "dist/release", env=(offline if is_same_python else os.environ) | variables | path)
     return copy / "dist/release"
 
@@ -52,7 +55,7 @@ def release(offline, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_release_has_every_file_and_its_checksum(release: Path) -> None:
     names = {it.name for it in release.iterdir()}
     assert len([it for it in names if it.endswith(".whl")]) == len(PARTS) + 1
-    assert len([it for it in names if it.endswith(".tar.gz")]) == len(PARTS) + 1
+    assert len([it for it in names if it.endswith(".tar.gz") and "-linux-" not in it]) == len(PARTS) + 1
     assert {f"kubevip-{VERSION}.tgz", "kubevip-services.yaml", "kubevip.schema.json", "install"} <= names
     checked = run("sha256sum", "--check", "SHA256SUMS", cwd=release).stdout
     assert set(re.findall(r"(.*): OK", checked)) == names - {"SHA256SUMS"}
@@ -64,7 +67,7 @@ def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
     assert f"image: {image}\n" in (release / "kubevip-services.yaml").read_text()
     chart = yaml.safe_load(run("tar", "xzOf", release / f"kubevip-{VERSION}.tgz", "kubevip/Chart.yaml").stdout)
     assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION)
-    (package,) = release.glob(f"kubevip_{VERSION}_{platform.freedesktop_os_release()['ID']}*_*.deb")
+    (package,) = release.glob(f"kubevip_{VERSION}_*.deb")
     assert run("dpkg-deb", "--field", package, "Version", "Homepage").stdout == f"Version: {VERSION}\nHomepage: {URL}\n"
     for wheel in release.glob("*.whl"):
         name, version = wheel.name.split("-")[:2]
@@ -76,13 +79,14 @@ def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
 def test_components_include_all_that_the_package_brings(release: Path) -> None:
     components = json.loads((release / f"kubevip-{VERSION}.cdx.json").read_text())["components"]
     listing = run("dpkg-deb", "--contents", *release.glob("*.deb")).stdout
-    brought = re.findall(r"/site-packages/([\w.]+)-([\w.]+)\.dist-info/$", listing, re.MULTILINE)
+    brought = re.findall(r"/dist-packages/([\w.]+)-([\w.]+)\.dist-info/$", listing, re.MULTILINE)
     assert len(brought) > 20
     listed = {(it["name"], it["version"]) for it in components}
     assert {(name.lower().replace("_", "-"), version) for name, version in brought} <= listed
     assert [it["name"] for it in components if not it["licenses"]] == []
 
 
+@pytest.mark.netns
 def test_package_has_unit_manual_and_completion(release: Path, tmp_path: Path) -> None:
     run("dpkg-deb", "--extract", *release.glob("*.deb"), tmp_path)
     assert (tmp_path / "etc/kubevip").is_dir()
@@ -90,11 +94,71 @@ def test_package_has_unit_manual_and_completion(release: Path, tmp_path: Path) -
     assert "\nExecReload=/usr/bin/kubevip reload --upgrade\n" in unit
     assert f'"kubevip {VERSION}"' in run("zcat", tmp_path / "usr/share/man/man8/kubevip.8.gz").stdout
     assert "raft" in (tmp_path / "usr/share/bash-completion/completions/kubevip").read_text()
-    python = tmp_path / "usr/lib/kubevip/package/bin/python"
-    (tmp_path / "usr/bin" / python.readlink().name).symlink_to(Path("/usr/bin", python.readlink().name))
-    run(python, "-I", "-m", "kubevip", "plugins", "--check")
-    hint = run(python, "-I", "-c", "import kubevip.errors as e; print(e.how_to_install('k8s'))").stdout
+    (build,) = re.findall(r"^build=(.*)", run("dpkg-deb", "--info", *release.glob("*.deb"), "postinst").stdout, re.M)
+    (tmp_path / "usr/lib/kubevip/package").rename(tmp_path / "usr/lib/kubevip" / build)
+    python = (*CHROOT, tmp_path, f"/usr/lib/kubevip/{build}/bin/python")
+    run(*python, "-I", "-m", "kubevip", "plugins", "--check")
+    hint = run(*python, "-I", "-c", "import kubevip.errors as e; print(e.how_to_install('k8s'))").stdout
     assert hint.startswith("make deb EXTRAS=k8s")
+
+
+def test_rpm_has_the_files_of_the_deb_and_needs_only_a_shell(release: Path) -> None:
+    if not shutil.which("rpm"):
+        pytest.skip("rpm is not installed")
+    query = ("rpm", "--dbpath", release.parent / "rpmdb", "--query", "--package", *release.glob("*.rpm"))
+    files = set(run(*query, "--list").stdout.splitlines())
+    listing = run("dpkg-deb", "--contents", *release.glob("*.deb")).stdout
+    assert set(re.findall(r" \.(/usr/(?:lib/kubevip|bin)/.*[^/\n])$", listing, re.MULTILINE)) <= files
+    assert "/usr/lib/systemd/system/kubevip.service" in files
+    assert {it for it in run(*query, "--requires").stdout.splitlines() if "rpmlib(" not in it} == {"/bin/sh"}
+
+
+@pytest.fixture(scope="module")
+def empty_root(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A root file system that has only the archive."""
+    opt = tmp_path_factory.mktemp("root") / "opt"
+    opt.mkdir()
+    run("tar", "-C", opt, "-xzf", *release.glob("*-linux-*.tar.gz"))
+    return opt.parent
+
+
+@pytest.mark.netns
+def test_archive_fails_over_in_an_empty_root(empty_root: Path) -> None:
+    status = fail_over(empty_root, f"{CURRENT}/bin/kubevip")
+    assert (status["version"], status["fence"]) == (VERSION, "nft")
+
+
+@pytest.mark.netns
+def test_archive_has_the_libraries_of_every_module(empty_root: Path) -> None:
+    code = "import ctypes, pathlib, sys; print(len([ctypes.CDLL(it) for it in pathlib.Path(sys.prefix).rglob('*.so')]))"
+    assert int(run(*CHROOT, empty_root, f"{CURRENT}/bin/python", "-c", code).stdout) > 20
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize(
+    "bundle", ["ssl/certs/ca-certificates.crt", "pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "ssl/ca-bundle.pem"]
+)
+def test_archive_trusts_the_cas_of_each_distribution(empty_root: Path, bundle: str) -> None:
+    file = empty_root / "etc" / bundle
+    file.parent.mkdir(parents=True, exist_ok=True)
+    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "/dev/null")
+    run("openssl", "req", "-x509", *key, "-subj", "/CN=this machine", "-out", file)
+    code = "import kubevip; print(kubevip.make_tls_context().get_ca_certs())"
+    command = (*CHROOT, empty_root, f"{CURRENT}/bin/python", "-c", code)
+    by_default = run(*command, env={"PATH": os.environ["PATH"]}).stdout
+    chosen = run(*command, env={"PATH": os.environ["PATH"], "SSL_CERT_FILE": "/absent"}).stdout
+    file.unlink()
+    assert ("this machine" in by_default, chosen) == (True, "[]\n")
+
+
+def test_archive_has_services_and_licences(release: Path, empty_root: Path) -> None:
+    directory = empty_root / CURRENT.lstrip("/")
+    assert f"\nExecStart={CURRENT}/bin/kubevip run\n" in (directory / "share/kubevip.service").read_text()
+    assert f"\ncommand={CURRENT}/bin/kubevip\n" in (directory / "share/kubevip.openrc").read_text()
+    components = json.loads((release / f"kubevip-{VERSION}.cdx.json").read_text())["components"]
+    bundled = {it["name"] for it in components if it["purl"].startswith("pkg:deb/")}
+    assert {"libc6", "libstdc++6", "zlib1g"} < bundled
+    assert bundled < {it.name for it in (directory / "licenses").iterdir()}
 
 
 @pytest.mark.parametrize(("variables", "said"), [({"TAG": "v0.0.1"}, "the tag is v0.0.1"), ({}, "is not replaced")])
@@ -122,8 +186,9 @@ def test_workflow_only_calls_make_and_uploads() -> None:
 def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path) -> None:
     """bash counts them, with each turn of a loop; here none of the programs exists, and none runs another."""
     page = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
-    assert re.findall(r"^## (.*)", page, re.MULTILINE)[:2] == ["Three machines", "Two machines"]
-    block = re.search(rf"## {heading}\n.*?```console\n(.*?)```", page, re.DOTALL)[1]
+    assert re.findall(r"^## (.*)", page, re.MULTILINE)[:3] == ["Prerequisites", "Three machines", "Two machines"]
+    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    block = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
     script = "\n".join(re.findall(r"^[$>] (.*)", block, re.MULTILINE)).replace(".venv/bin/", "")
     assert not re.search(r"&&|\||\$\(|;(?! do)", script.replace("cat >kubevip.deb &&", ""))  # ssh brings the package
     (tmp_path / "dist").mkdir()

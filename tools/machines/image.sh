@@ -2,7 +2,7 @@
 
 PACKAGES=linux-image-amd64,systemd-sysv,udev,dbus,kmod,procps,iproute2,iputils-ping,curl,qemu-guest-agent
 PACKAGES+=,python3-venv,ifupdown,nftables,iptables,firewalld,ufw,network-manager,nginx-light
-PACKAGES+=,exim4-daemon-light,bsd-mailx,psmisc,openssh-server,python3-apt
+PACKAGES+=,exim4-daemon-light,bsd-mailx,psmisc,openssh-server,python3-apt,rpm
 # These are installed, and off until a test starts them. ifupdown has the network, as on a Debian server.
 UNITS_OFF=(nftables firewalld ufw NetworkManager NetworkManager-wait-online nginx exim4 exim4-base.timer
     apt-daily.timer apt-daily-upgrade.timer)

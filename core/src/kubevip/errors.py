@@ -109,8 +109,9 @@ def how_to_install(*extras: str) -> str:
     except metadata.PackageNotFoundError:
         return f"{program} '{wanted}'"
     installer = (distribution.read_text("INSTALLER") or "").strip()
-    if installer == "dpkg":
-        return f"make deb EXTRAS={','.join(extras)}, and install that package"
+    if installer in ("dpkg", "rpm", "tar"):
+        target = "deb" if installer == "dpkg" else "packages"
+        return f"make {target} EXTRAS={','.join(extras)}, and install that package"
     if installer == "uv":
         program = f"uv pip install --python {sys.executable}"
     match json.loads(distribution.read_text("direct_url.json") or "{}"):

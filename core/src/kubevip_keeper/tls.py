@@ -13,10 +13,19 @@ This module imports only the standard library, so that workers and cleanup actio
 
 from __future__ import annotations
 
+import os
+
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
-    import os
     import ssl
+
+_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch, Gentoo
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # RHEL, Fedora
+    "/etc/pki/tls/certs/ca-bundle.crt",  # their older releases
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+    "/etc/ssl/cert.pem",
+)
 
 
 def make_tls_context(
@@ -48,4 +57,17 @@ def make_tls_context(
         context.verify_mode = ssl.CERT_REQUIRED
     elif not is_server:
         context.load_default_certs()
+        if bundle := _find_foreign_bundle():
+            context.load_verify_locations(cafile=bundle)
     return context
+
+
+def _find_foreign_bundle() -> str | None:
+    """Return the machine's CA bundle if OpenSSL finds none, as when Python was built for another distribution."""
+    import ssl
+
+    paths = ssl.get_default_verify_paths()
+    is_chosen = paths.openssl_cafile_env in os.environ or paths.openssl_capath_env in os.environ
+    if is_chosen or paths.cafile:
+        return None
+    return next(filter(os.path.isfile, _BUNDLES), None)

@@ -1,6 +1,6 @@
 # Paths are on the machine that runs Ansible. Relative ones begin in the folder in which it was started.
 
-# The Debian package. It fits only the system in its name: a release has it for Ubuntu 24.04, `make deb` for any other.
+# The .deb or .rpm for the node's architecture, from a release or from `make packages`.
 kubevip_package: ""
 
 # The configuration, a Jinja template.
@@ -15,7 +15,7 @@ kubevip_keys: keys
 # This host's name among the members of the election.
 kubevip_node: "{{ inventory_hostname }}"
 
-# Whether a running node is restarted after a change or a failed reload. Set it for nodes that cannot upgrade without a gap.
+# Whether a running node is restarted after a change or a failed reload. Set it for nodes that cannot upgrade without downtime.
 kubevip_restart: false
 
 # How long a node may take to join its group.

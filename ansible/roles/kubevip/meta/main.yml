@@ -7,3 +7,4 @@ galaxy_info:
   platforms:
     - name: Debian
     - name: Ubuntu
+    - name: EL

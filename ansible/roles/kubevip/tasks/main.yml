@@ -1,8 +1,8 @@
 - name: Check the role's variables
   ansible.builtin.assert:
-    that: kubevip_package_path is file and kubevip_config_path is file
+    that: kubevip_package_path is file and kubevip_format in ['.deb', '.rpm'] and kubevip_config_path is file
     fail_msg: >-
-      kubevip_package ({{ kubevip_package_path }}) has to name the Debian package,
+      kubevip_package ({{ kubevip_package_path }}) has to name a .deb or .rpm file,
       and kubevip_config ({{ kubevip_config_path }}) the configuration
     quiet: true
 

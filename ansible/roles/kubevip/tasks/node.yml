@@ -18,18 +18,14 @@
     mode: "0644"
 
 - name: Compare it with the installed one
-  ansible.builtin.shell: >-
-    dpkg-query --show --showformat '${Status}' kubevip | grep -q 'ok installed' &&
-    dpkg-deb --info {{ kubevip_copied_package }} md5sums | cmp -s - "$(dpkg-query --control-path kubevip md5sums)"
+  ansible.builtin.shell: "{{ kubevip_commands[kubevip_format].compare }}"
   register: kubevip_comparison
   changed_when: false
   failed_when: false
   check_mode: false
 
-# The module apt would keep an older build that has the same version.
 - name: Install the package
-  ansible.builtin.command: >-
-    apt-get install --yes --reinstall --allow-downgrades -o DPkg::Lock::Timeout=300 {{ kubevip_copied_package }}
+  ansible.builtin.command: "{{ kubevip_commands[kubevip_format].install }}"
   environment:
     DEBIAN_FRONTEND: noninteractive
   when: kubevip_comparison.rc != 0

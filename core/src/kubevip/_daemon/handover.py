@@ -68,11 +68,14 @@ _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
 
 
 def installed_software() -> str:
-    """Return a digest of the installed packages, which changes when kubevip, a plugin or a library is installed.
+    """Return a digest of the installed software, which changes when kubevip, a plugin, a library or Python does.
 
     The request "upgrade" carries it, and a daemon with the same digest stays as it is.
     """
     found = set[str]()
+    with suppress(OSError):
+        interpreter = Path(sys.executable).stat()
+        found.add(f"python {interpreter.st_size} {interpreter.st_mtime_ns}")
     for directory in map(Path, sys.path):
         with suppress(OSError):
             for entry in os.scandir(directory):

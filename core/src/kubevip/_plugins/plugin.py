@@ -15,7 +15,7 @@ from attrs import field, frozen
 
 from kubevip import hookspecs
 from kubevip._contract.desired import Kind
-from kubevip._version import __version__
+from kubevip._version import CORE_VERSION
 from kubevip.abc import Command, Provider
 from kubevip.errors import PluginError
 
@@ -85,7 +85,7 @@ def installed() -> list[Origin]:
 def built_in() -> Origin:
     """Return the core's own plugin, which cannot be left out."""
     load = partial(import_module, "kubevip._plugins.builtin")
-    return Origin(name="built-in", distribution=CORE_DISTRIBUTION, version=__version__, load=load)
+    return Origin(name="built-in", distribution=CORE_DISTRIBUTION, version=CORE_VERSION, load=load)
 
 
 def load_plugin(origin: Origin) -> Plugin:

@@ -34,6 +34,7 @@ from kubernetes.config.exec_provider import ExecProvider
 from kubernetes.config.kube_config import CommandTokenSource, ConfigNode, KubeConfigLoader, KubeConfigMerger
 
 from kubevip_keeper.memory import open_memory
+from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -300,7 +301,7 @@ def _renew_oidc(config: Entry) -> Values:
     if not (issuer := settings["idp-issuer-url"].rstrip("/")).startswith("https://"):
         raise ValueError("idp-issuer-url must begin with https://")
     # The package verifies no issuer without a CA, and writes a CA to a temporary file.
-    system = "".join(map(ssl.DER_cert_to_PEM_cert, ssl.create_default_context().get_ca_certs(binary_form=True)))
+    system = "".join(map(ssl.DER_cert_to_PEM_cert, make_tls_context().get_ca_certs(binary_form=True)))
     try:
         trusted = config.pem_text("idp-certificate-authority") or system
     except OSError as error:

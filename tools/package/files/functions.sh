@@ -1,6 +1,6 @@
-#!/bin/sh
-# dpkg replaces the files of /usr/lib/kubevip/package, but a daemon and its workers import modules for as long as they
-# run. So each build runs from a copy of its own, made of hard links, and the link `current` names the one in use.
+# The package manager replaces the files of /usr/lib/kubevip/package, but a daemon and its workers load modules and
+# libraries for as long as they run. So each build runs from a copy of its own, made of hard links, and the link
+# `current` names the copy in use.
 set -e
 home=/usr/lib/kubevip
 build=@BUILD@
@@ -9,42 +9,31 @@ switch_to_this_build() {
     if [ ! -d "$home/$build" ]; then
         rm -rf "$home/next"
         cp -al "$home/package" "$home/next"
-        printf '#!%s -P\nfrom kubevip_keeper.__main__ import main\nraise SystemExit(main())\n' \
-            "$home/$build/bin/python" >"$home/next/bin/kubevip"
-        chmod 755 "$home/next/bin/kubevip"
         mv -T "$home/next" "$home/$build"
     fi
     ln -sfn "$build" "$home/current"
 }
 
 remove_unused_builds() {
-    for folder in "$home"/[0-9]*; do
+    for directory in "$home"/[0-9]*; do
         # The pattern comes by standard input, or grep would find its own command line.
-        if [ "$folder" != "$home/$build" ] && ! echo "$folder/" | grep -qsFf - /proc/[0-9]*/cmdline; then
-            rm -rf "$folder"
+        if [ "$directory" != "$home/$build" ] && ! echo "$directory/" | grep -qsFf - /proc/[0-9]*/cmdline; then
+            rm -rf "$directory"
         fi
     done
-}
-
-enable_unit() { # unless the administrator has disabled it
-    if deb-systemd-helper --quiet was-enabled kubevip.service; then
-        deb-systemd-helper enable kubevip.service >/dev/null || true
-    else
-        deb-systemd-helper update-state kubevip.service >/dev/null || true
-    fi
 }
 
 is_allowed() { # ACTION
     [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d kubevip "$1"
 }
 
-# A start may last until the node has joined its group, whose other members may not be installed yet: --no-block.
+# A start may last until the node has joined its cluster, whose other members may not be installed yet: --no-block.
 start_or_upgrade() {
     case $(systemctl is-active kubevip || true) in
     active | reloading)
         if is_allowed reload && ! systemctl reload kubevip; then
             echo "kubevip: the running daemon was NOT upgraded; \`journalctl -u kubevip\` says why." >&2
-            echo "kubevip: mend that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
+            echo "kubevip: fix that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
         fi
         ;;
     activating)
@@ -56,7 +45,7 @@ start_or_upgrade() {
         elif [ -e /etc/kubevip/config.yaml ] && /usr/bin/kubevip check; then
             systemctl --no-block start kubevip
         else
-            echo "kubevip: not started. Write a good /etc/kubevip/config.yaml, then run \`systemctl start kubevip\`."
+            echo "kubevip: not started. Write a valid /etc/kubevip/config.yaml, then run \`systemctl start kubevip\`."
         fi
         ;;
     esac
@@ -73,8 +62,7 @@ warn_of_older_installation() {
     done
 }
 
-case $1 in
-configure | abort-remove)
+activate_this_build() {
     was_installed=no
     [ ! -e "$home/current" ] || was_installed=yes
     switch_to_this_build
@@ -85,5 +73,19 @@ configure | abort-remove)
     fi
     remove_unused_builds
     warn_of_older_installation
-    ;;
-esac
+}
+
+refuse_while_kubevip_runs() {
+    for process in $(grep -lsz '^/usr/lib/kubevip/[^/]*/bin/python' /proc/[0-9]*/cmdline | cut -d/ -f3); do
+        if [ "$(stat -Lc %d:%i "/proc/$process/root" 2>/dev/null)" = "$(stat -c %d:%i /)" ]; then # not in a container
+            echo "kubevip: process $process still runs from /usr/lib/kubevip. Stop it, then remove the package." >&2
+            exit 1
+        fi
+    done
+}
+
+clean_up_after_stop() {
+    refuse_while_kubevip_runs
+    /usr/bin/kubevip cleanup || echo "kubevip: addresses or tables may be left, for the reason above" >&2
+    rm -rf "${home:?}/current" "${home:?}/next" "${home:?}"/[0-9]*
+}
