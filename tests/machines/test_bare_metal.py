@@ -10,6 +10,8 @@ import pytest
 from tests.checkout import ROOT
 from tests.machines.machines import CLIENT, KUBEVIP, MEMBERS, OWN, TOOL, VIP, CommandError, documented, eventually
 
+pytestmark = pytest.mark.packaging
+
 GUEST_MAC = "52:54:00:00:00:01"
 MORE_EXTRAS = "nft,checks,exec"
 PIP_CONF = f"[global]\nno-index = true\nfind-links = http://{CLIENT}:8000/wheelhouse/\ntrusted-host = {CLIENT}\n"

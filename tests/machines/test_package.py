@@ -10,6 +10,8 @@ from tests.machines.machines import VIP, CommandError, documented, eventually
 
 from kubevip import __version__
 
+pytestmark = pytest.mark.packaging
+
 KEEPER_PYTHON = "readlink /proc/$(systemctl show --value --property MainPID kubevip)/exe"
 
 

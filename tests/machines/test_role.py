@@ -10,6 +10,8 @@ from tests.machines.machines import CommandError, documented
 
 from kubevip import __version__
 
+pytestmark = pytest.mark.packaging
+
 PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/ansible.md").read_text(), re.MULTILINE)[1]
 CONFIG = (
     with_slow_timing(documented("3. Write the configuration", "yaml", "wheels")[0]).partition("loadBalancers:")[0]

@@ -10,6 +10,8 @@ from tests.packaging.in_root import EMULATORS, fail_over
 
 from kubevip import __version__
 
+pytestmark = pytest.mark.packaging
+
 #: Runs in a root with OpenRC. $UNPACK and $START are the commands of the manual.
 WITH_OPENRC = """
 mount -t proc none /proc

@@ -2,11 +2,14 @@
 
 import re
 
+import pytest
 from tests.machines.fleet import LATER, NODES, only
 from tests.machines.machines import VIP
 from tests.machines.test_role import CONFIG, PLAY
 
 from kubevip import __version__
+
+pytestmark = pytest.mark.packaging
 
 #: On Debian rpm knows no installed package, so this one stands for the shell that the scripts need.
 SHELL = "Name: shell\nVersion: 1\nRelease: 1\nSummary: -\nLicense: MIT\nProvides: /bin/sh\n%description\n%files\n"

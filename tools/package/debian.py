@@ -8,6 +8,7 @@ from functools import cached_property
 from pathlib import Path
 
 #: Separate lists, because this machine may have another architecture. The machine's hooks are for its own lists.
+#: A source that does not answer is an error, because the build would silently lack its security updates.
 _SETTINGS = """\
 #clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
@@ -15,6 +16,7 @@ _SETTINGS = """\
 APT::Architecture "{architecture}";
 APT::Architectures {{ "{architecture}"; }};
 APT::Install-Recommends "false";
+APT::Update::Error-Mode "any";
 APT::Sandbox::User "root";
 Acquire::Languages "none";
 Debug::NoLocking "true";
