@@ -36,7 +36,7 @@ from report import Row, argument_parser, enter_network_namespace, measure, publi
 
 from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._fence.tables import TICK_SECONDS, table_name
-from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
+from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
 from kubevip_announce_arp._upkeep.kernel import Kernel, Work
 from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES, Resource
 from kubevip_k8s_testing.real import find_program
@@ -101,7 +101,7 @@ def takeover(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
     kernel = Kernel(AddressSocket(), fence, 10, state_dir)
     index = int(Path("/proc/net/igmp").read_text().splitlines()[1].split()[0])
     places = tuple(
-        Place(address=IPv4Address(0x0A1E0000 + n), group="g0", index=index, device="lo") for n in range(addresses)
+        Placement(address=IPv4Address(0x0A1E0000 + n), group="g0", index=index, device="lo") for n in range(addresses)
     )
     took: dict[str, list[float]] = {"take over": [], "withdraw": []}
     for _ in range(rounds):
@@ -111,7 +111,7 @@ def takeover(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
         took["take over"].append((time.perf_counter() - started) * 1e6)
         assert not outcome.failed, outcome
         started = time.perf_counter()
-        outcome = kernel.carry_out(Work(close=frozenset(["g0"]), lower=places))
+        outcome = kernel.carry_out(Work(close=frozenset(["g0"]), remove=places))
         took["withdraw"].append((time.perf_counter() - started) * 1e6)
         assert not outcome.still_up, outcome
     return [row(f"{what} {addresses} address(es), fence and addresses", values, "us") for what, values in took.items()]

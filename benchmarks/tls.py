@@ -34,7 +34,7 @@ def run(rounds: int) -> list[Row]:
     with tempfile.TemporaryDirectory() as folder:
         store = KeyStore(Path(folder, "keys"))
         store.create(("n1", "n2"))
-        one, other = (load_keys(store.folder / name, name) for name in ("n1", "n2"))
+        one, other = (load_keys(store.directory / name, name) for name in ("n1", "n2"))
         asking, serving = meet(one, other)
         sealed = [asking.seal(HEARTBEAT) for _ in range(rounds + 1)]
         sealer, _ = meet(one, other)
@@ -42,7 +42,9 @@ def run(rounds: int) -> list[Row]:
             measure("seal a heartbeat of 250 bytes", rounds, lambda: sealer.seal(HEARTBEAT)),
             measure("open one", rounds, lambda: serving.open(sealed.pop(0))),
             measure("handshake, both sides", max(rounds // 10, 10), lambda: meet(one, other)),
-            measure("judge the keys of a folder", max(rounds // 50, 5), lambda: load_keys(store.folder / "n1", "n1")),
+            measure(
+                "judge the keys of a folder", max(rounds // 50, 5), lambda: load_keys(store.directory / "n1", "n1")
+            ),
         ]
 
 
