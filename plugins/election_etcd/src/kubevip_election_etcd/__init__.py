@@ -1,1 +1,1 @@
-"""The etcd election: the node whose key came first holds a group."""
+"""The etcd election: the node with the oldest candidate key holds a group of virtual IPs."""

@@ -1,4 +1,4 @@
-"""Checks, for `kubevip doctor`, whether the endpoints of etcd answer, and whether their keys may be read."""
+"""The etcd checks of `kubevip doctor`: each endpoint must respond, and allow reading the keys."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from kubevip_election_etcd._client.errors import EtcdError
 from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd._driver.election import credentials_of
 
-#: How long an endpoint may take.
+#: The timeout of each request to an endpoint.
 ANSWER_SECONDS = 3.0
 
 
 async def examine(config: EtcdConfig) -> Sequence[Finding]:
-    """Read the keys once from each endpoint, side by side."""
+    """Read the keys once from each endpoint, concurrently."""
     found: dict[str, Finding] = {place.url: Finding(fact="") for place in config.places}
 
     async def ask(place: Endpoint) -> None:

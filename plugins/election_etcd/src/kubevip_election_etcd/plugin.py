@@ -1,4 +1,4 @@
-"""etcd election: the node whose key came first holds a group."""
+"""Registers the etcd election, in which the node with the oldest candidate key holds a group."""
 
 from __future__ import annotations
 
@@ -17,16 +17,17 @@ _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Election]:
-    """Open the election; it connects to etcd with the first candidacy."""
+    """Open the election. It connects to etcd when this node first becomes a candidate."""
     from kubevip_election_etcd._driver.election import open_instance
 
     return open_instance(config, host)
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Name the endpoints and how long clients wait; try each file.
+    """Describe the endpoints and the failover time, and validate the credential files.
 
-    An installer may not have made the certificates' folder yet. That counts only against an edit of a running node.
+    An installer may not have created the certificate directory yet. A missing directory is therefore an error only when
+    the configuration of a running node is edited.
     """
     from kubevip_election_etcd._client.credentials import Credentials
 
@@ -69,7 +70,7 @@ async def examine_etcd(config: EtcdConfig, outlook: Outlook) -> Sequence[Finding
 
 
 def claims_etcd(config: EtcdConfig) -> str:
-    """Name the prefix of the keys: two instances with one prefix would stand for the same groups."""
+    """Return the key prefix as an exclusive resource: two instances that share it would compete for groups."""
     return f"etcd prefix {config.prefix}"
 
 

@@ -1,1 +1,1 @@
-"""Speaks the gRPC API of etcd, to one endpoint at a time."""
+"""A client for etcd's gRPC API. It uses one endpoint at a time."""

@@ -1,6 +1,6 @@
-"""One connection to one endpoint of etcd, with a method for each request that an election needs.
+"""A connection to one etcd endpoint, with a method for each request that the election needs.
 
-Calls run on asyncio, which is all that grpclib knows. They are cancelled like any other, and raise `EtcdError`.
+grpclib supports only asyncio, so the calls need that event loop. They can be cancelled, and raise `EtcdError`.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from kubevip_election_etcd._client.errors import (
 )
 from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant, KeyValue, Listing, Put, Write
 
-#: Keys that are asked for at once. An answer stays far below the sizes at which etcd complains.
+#: The number of keys per range request. This keeps a response far below etcd's size limits.
 _PAGE = 1000
 
-#: etcd takes 128 operations in a transaction; a conditional one counts twice.
+#: etcd allows 128 operations in a transaction, and a conditional write counts as two.
 MOST_WRITES = 64
 
 #: "DELETE" of mvccpb.Event.EventType; "EQUAL" and "CREATE" of Compare are 0 and 1.
@@ -37,15 +37,15 @@ _DELETE = 1
 _EQUAL = 0
 _CREATE = 1
 
-#: A call that streams ends with an error as soon as its endpoint has no leader; else it would stay silent.
+#: With this metadata, a streaming call fails as soon as its endpoint has no leader. Without it, the call would hang.
 _HAS_LEADER = {"hasleader": "true"}
 
 
 class Connection:
-    """The calls that one etcd endpoint offers. `token` authenticates the user; "" where etcd wants none."""
+    """A client for one etcd endpoint. `token` is the user's auth token, or "" if etcd needs none."""
 
     def __init__(self, endpoint: Endpoint, channel: Channel, credentials: Credentials, timeout_seconds: float) -> None:
-        """Wrap an open channel; `timeout_seconds` is how long each answer may take."""
+        """Wrap an open channel. `timeout_seconds` is the timeout of each request."""
         self.endpoint = endpoint
         self.token = ""
         self._channel = channel
@@ -65,17 +65,17 @@ class Connection:
         request = messages.AuthenticateRequest(name=credentials.username, password=credentials.password())
         try:
             self.token = (await self._ask_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
-        except AuthenticationOffError:  # the first request that is refused after `auth enable` comes here again
+        except AuthenticationOffError:  # after `auth enable`, the first rejected request authenticates again
             self.token = ""
 
     async def grant(self, ttl_seconds: int) -> Grant:
-        """Get a lease; etcd may grant a longer one than asked for."""
+        """Request a lease. etcd may grant a longer TTL than requested."""
         request = messages.LeaseGrantRequest(TTL=ttl_seconds)
         answer = await self._ask("Lease/LeaseGrant", request, messages.LeaseGrantResponse)
         return Grant(lease=answer.ID, ttl_seconds=answer.TTL)
 
     async def revoke(self, lease: int) -> None:
-        """End a lease, and delete its keys. A lease that has ended already is no error."""
+        """Revoke a lease, which deletes its keys. An expired lease is not an error."""
         try:
             await self._ask("Lease/LeaseRevoke", messages.LeaseRevokeRequest(ID=lease), messages.LeaseRevokeResponse)
         except LeaseNotFoundError:
@@ -85,7 +85,7 @@ class Connection:
     async def renewing(self, lease: int) -> AsyncGenerator[Callable[[], Awaitable[Grant]]]:
         """Yield a function that renews a lease each time it is called.
 
-        The function raises `LeaseNotFoundError` when the lease has ended.
+        The function raises `LeaseNotFoundError` if the lease has expired or was revoked.
         """
         request = messages.LeaseKeepAliveRequest(ID=lease)
         async with self._stream("Lease/LeaseKeepAlive", messages.LeaseKeepAliveResponse) as stream:
@@ -103,14 +103,14 @@ class Connection:
             yield renew
 
     async def list(self, prefix: bytes) -> Listing:
-        """Return all keys that begin with `prefix`, as most members of the cluster have them."""
+        """Return all keys that begin with `prefix`, using a linearizable read."""
         keys: list[KeyValue] = []
         start = prefix
         revision = 0
         while True:
             request = messages.RangeRequest(key=start, range_end=_end_of(prefix), limit=_PAGE, revision=revision)
             answer = await self._ask("KV/Range", request, messages.RangeResponse)
-            revision = revision or answer.header.revision  # further pages are of the same moment
+            revision = revision or answer.header.revision  # read all pages at the same revision
             keys += map(_key_value, answer.kvs)
             if not answer.more or not answer.kvs:
                 return Listing(keys=tuple(keys), revision=revision, cluster=answer.header.cluster_id)
@@ -120,7 +120,8 @@ class Connection:
     async def watching(self, prefix: bytes, revision: int) -> AsyncGenerator[Callable[[], Awaitable[Sequence[Change]]]]:
         """Yield a function that waits for the next changes of keys that begin with `prefix`, from `revision` on.
 
-        Changes of one moment come together. The function raises `CompactedError` when etcd has forgotten that revision.
+        The function returns the changes of one revision together. It raises `CompactedError` if etcd has compacted
+        `revision`.
         """
         wanted = {"key": prefix, "range_end": _end_of(prefix), "start_revision": revision}
         async with self._stream("Watch/Watch", messages.WatchResponse) as stream:
@@ -138,9 +139,9 @@ class Connection:
             yield next_changes
 
     async def write(self, writes: Sequence[Write]) -> None:
-        """Carry out all of `writes`, at most `MOST_WRITES`, of different keys, in one transaction.
+        """Apply `writes` in one transaction. There may be up to `MOST_WRITES`, each for a different key.
 
-        :raises LeaseNotFoundError: the lease of a key has ended; nothing was written.
+        :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
         await self._ask("KV/Txn", request, messages.TxnResponse)
@@ -164,9 +165,10 @@ class Connection:
 
     @asynccontextmanager
     async def _stream(self, method: str, answer_type: Any) -> AsyncGenerator[Any]:
-        """Open a bidirectional stream. Errors that grpclib raises inside are translated here.
+        """Open a bidirectional stream, and translate grpclib's errors into `EtcdError`.
 
-        grpclib learns why a server broke a call off only when the call's context ends.
+        The translation wraps the whole call, because grpclib learns why the server aborted a call only when the call's
+        context exits.
         """
         call: StreamStreamMethod[Any, Any] = StreamStreamMethod(self._channel, _path(method), object, answer_type)
         with translated(self.endpoint.url):
@@ -188,14 +190,14 @@ class Connection:
 
 @asynccontextmanager
 async def connect(endpoint: Endpoint, credentials: Credentials, timeout_seconds: float) -> AsyncGenerator[Connection]:
-    """Connect while the body runs; a request that is unanswered at its end stays unanswered.
+    """Open a connection for the `async with` block. Requests still pending at its end get no response.
 
-    :param timeout_seconds: how long each answer may take, the first one including the time to connect. It is also the
-        interval of pings.
-    :raises EtcdError: the credentials cannot be used, or are refused.
+    :param timeout_seconds: the timeout of each request, which for the first request includes connecting. It is also the
+        interval of keepalive pings.
+    :raises EtcdError: the credentials are unusable, or etcd rejects them.
     """
-    # An endpoint that is frozen answers no pings of HTTP/2. etcd drops a client that pings a third time before etcd has
-    # sent anything else, so pings are no more frequent than renewals.
+    # HTTP/2 pings detect a frozen endpoint. etcd disconnects a client that pings three times before etcd has sent
+    # anything else, so pings must not be more frequent than lease renewals.
     pings = Configuration(
         _keepalive_time=timeout_seconds,
         _keepalive_timeout=timeout_seconds,
@@ -215,7 +217,7 @@ def _path(method: str) -> str:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """Return the first key after all that begin with `prefix`, whose last byte is below 255."""
+    """Return the range end that selects all keys with `prefix`. Its last byte must be below 255."""
     return prefix[:-1] + bytes((prefix[-1] + 1,))
 
 

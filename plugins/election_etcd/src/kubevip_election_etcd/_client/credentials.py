@@ -1,6 +1,6 @@
 """The credentials with which this node and etcd authenticate each other.
 
-Files are read for each connection, since they are renewed.
+The files are read again for each connection, because they may have been rotated.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kubevip_election_etcd._client.errors import EtcdError
 
 @frozen(kw_only=True)
 class Credentials:
-    """The files, all optional. Without `ca_file` the authorities of the machine count."""
+    """TLS files and the etcd user, all optional. Without `ca_file`, the system's CAs are trusted."""
 
     ca_file: Path | None = None
     cert_file: Path | None = None
@@ -27,9 +27,9 @@ class Credentials:
     password_file: Path | None = None
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS settings of a new connection.
+        """Return the TLS context for a new connection.
 
-        :raises EtcdError: a file cannot be read, or holds something else; names it.
+        :raises EtcdError: a file is unreadable or invalid. The message names the file.
         """
         if self.ca_file is None:
             context = make_tls_context()
@@ -39,7 +39,7 @@ class Credentials:
         context.set_alpn_protocols(["h2"])
         if self.cert_file is not None:
             with _naming_file("certFile and keyFile", self.cert_file):
-                context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for one
+                context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for a passphrase
         return context
 
     def password(self) -> str:
@@ -55,7 +55,7 @@ class Credentials:
 
 @contextmanager
 def _naming_file(key: str, path: Path) -> Generator[None]:
-    """Turn an error of a file into an `EtcdError` that names the file and its key in the configuration."""
+    """Convert a file error into an `EtcdError` that names the file and its configuration key."""
     try:
         yield
     except ssl.SSLError as error:

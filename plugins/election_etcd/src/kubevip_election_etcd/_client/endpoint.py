@@ -6,13 +6,13 @@ from urllib.parse import SplitResult, urlsplit
 
 from attrs import frozen
 
-#: The port that etcd has for its clients, registered at IANA.
+#: etcd's client port, as registered with IANA.
 DEFAULT_PORT = 2379
 
 
 @frozen(kw_only=True)
 class Endpoint:
-    """One member of the cluster; `url` is as a user wrote it."""
+    """One member of the etcd cluster. `url` is the URL as the user configured it."""
 
     url: str
     host: str
@@ -21,16 +21,16 @@ class Endpoint:
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """Return the endpoint that a URL such as https://192.168.0.81:2379 names.
+    """Parse an endpoint URL such as https://192.168.0.81:2379.
 
-    :raises ValueError: the text is no such URL; the message gives an example.
+    :raises ValueError: the URL is invalid. The message gives an example.
     """
     if "@" in text:
         raise ValueError("a password has no place in a URL; use username and passwordFile")
     try:
         url = urlsplit(text)
         port = url.port
-    except ValueError:  # brackets without an IPv6 address, a port that is no number
+    except ValueError:  # an invalid IPv6 address in brackets, or a non-numeric port
         url = SplitResult("", "", "", "", "")
         port = None
     has_more = url.path not in ("", "/") or url.query or url.fragment

@@ -17,32 +17,32 @@ from kubevip.errors import ElectionError
 
 
 class EtcdError(ElectionError):
-    """The endpoint did not carry out a request; another one, or the same one later, may."""
+    """A request failed. A retry may succeed, later or on another endpoint."""
 
 
 class LeaseNotFoundError(EtcdError):
-    """The lease has ended, and all keys with it."""
+    """The lease has expired or was revoked, and etcd has deleted its keys."""
 
 
 class TokenError(EtcdError):
-    """The user's token is missing or has expired, or the endpoint has forgotten it."""
+    """The user's auth token is missing, expired, or unknown to the endpoint."""
 
 
 class AuthenticationOffError(EtcdError):
-    """This etcd asks for no users yet."""
+    """Authentication is not enabled in this etcd cluster."""
 
 
 class BrokenOffError(EtcdError):
-    """The connection ended in the middle of a call, without a reason."""
+    """The connection closed during a call, and etcd gave no reason."""
 
 
 class CompactedError(EtcdError):
-    """The revision to watch from is forgotten: list again."""
+    """etcd has compacted the revision to watch from. The caller must list the keys again."""
 
 
 @contextmanager
 def translated(endpoint: str) -> Generator[None]:
-    """Turn the errors of libraries into an `EtcdError` that names the endpoint and, where known, the remedy."""
+    """Convert library errors into an `EtcdError` that names the endpoint and, if known, the fix."""
     try:
         with _cancellations_taken_back():
             yield
@@ -60,20 +60,20 @@ def translated(endpoint: str) -> Generator[None]:
         raise EtcdError(f"{endpoint}: {_why(error)}") from error
     except (StreamTerminatedError, H2Error) as error:
         raise BrokenOffError(f"{endpoint}: the connection broke: {error}") from error
-    except (ProtocolError, DecodeError, AssertionError) as error:  # grpclib asserts that a message is whole
+    except (ProtocolError, DecodeError, AssertionError) as error:  # grpclib asserts that a message is complete
         raise EtcdError(f"{endpoint}: the answer is none of etcd's: {error}") from error
 
 
 @contextmanager
 def _cancellations_taken_back() -> Generator[None]:
-    """Leave no cancellation behind that became an error.
+    """Undo a task cancellation that grpclib has converted into an exception.
 
-    grpclib cancels the task that waits on a connection which breaks, and raises the reason there. asyncio counts that
-    cancellation until `uncancel` is called; until then anyio mistakes the cancellations of its own scopes for foreign
-    ones.
+    When a connection breaks, grpclib cancels the waiting task and raises the cause in that task. asyncio considers the
+    task to be cancelling until `uncancel` is called. Until then, anyio mistakes the cancellations of its own scopes for
+    external ones.
     """
     task = asyncio.current_task()
-    assert task is not None  # nothing is asked of etcd outside a task
+    assert task is not None  # etcd requests always run in a task
     before = task.cancelling()
     try:
         yield
@@ -84,7 +84,7 @@ def _cancellations_taken_back() -> Generator[None]:
 
 
 def _why(error: OSError) -> str:
-    if isinstance(error, ConnectionResetError):  # a server without https usually resets a handshake
+    if isinstance(error, ConnectionResetError):  # a plain HTTP server usually resets a TLS handshake
         return "it closed the connection; does it have https?"
     if error.errno is not None and error.errno > 0:  # asyncio's own text repeats the address
         return os.strerror(error.errno)
@@ -100,7 +100,8 @@ def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
             return CompactedError(f"{endpoint}: {said}")
         case Status.UNAUTHENTICATED:
             return TokenError(f"{endpoint}: {said}")
-        # etcd has no codes of their own for these two; its client compares the texts, too (api/v3rpc/rpctypes/error.go)
+        # These two errors have no gRPC code of their own. etcd's client also compares the message text
+        # (api/v3rpc/rpctypes/error.go).
         case Status.INVALID_ARGUMENT if said == "user name is empty":
             return TokenError(f"{endpoint}: {said}; set username and passwordFile")
         case Status.FAILED_PRECONDITION if said == "authentication is not enabled":

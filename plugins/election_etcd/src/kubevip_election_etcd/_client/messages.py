@@ -1,7 +1,7 @@
-"""The messages of etcd's API v3 that an election needs, as protobuf classes that are built when this is imported.
+"""The protobuf classes for the etcd v3 messages that the election needs, built at import time.
 
-Names and numbers are those of api/etcdserverpb/rpc.proto and api/mvccpb/kv.proto of etcd. There is no generated code,
-so no release of protobuf refuses it.
+Names and field numbers follow etcd's api/etcdserverpb/rpc.proto and api/mvccpb/kv.proto. This module avoids generated
+code, because protobuf rejects code that was generated for an incompatible release.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 _PACKAGE = "kubevip.etcd"
 
-#: A message a line: its name, then its fields as NAME TYPE NUMBER. `.Name` is another message, `*` means repeated.
+#: One message per line: its name, then its fields as NAME TYPE NUMBER. `.Name` refers to another message, and `*` marks
+#: a repeated field.
 _MESSAGES = """
 KeyValue: key bytes 1, create_revision int64 2, mod_revision int64 3, version int64 4, value bytes 5, lease int64 6
 Event: type int32 1, kv .KeyValue 2

@@ -7,7 +7,7 @@ from attrs import frozen
 
 @frozen(kw_only=True)
 class KeyValue:
-    """A key with its value; `created` is the revision of the store at which it was made. It goes when `lease` ends."""
+    """A key and its value. `created` is its create revision. etcd deletes the key when `lease` ends."""
 
     key: bytes
     value: bytes
@@ -17,7 +17,7 @@ class KeyValue:
 
 @frozen(kw_only=True)
 class Listing:
-    """All keys of a prefix at one `revision` of the store; `cluster` names the store itself."""
+    """All keys with a prefix, read at one `revision`. `cluster` is the ID of the etcd cluster."""
 
     keys: tuple[KeyValue, ...]
     revision: int
@@ -31,13 +31,13 @@ class Deleted:
     key: bytes
 
 
-#: An event of a watch: a key that was made or has another value, or one that is gone.
+#: A watch event: a key was created, updated or deleted.
 Change = KeyValue | Deleted
 
 
 @frozen(kw_only=True)
 class Put:
-    """Write `value` to `key`, which goes when `lease` ends. A key that is there keeps its creation revision."""
+    """Write `value` to `key`, and attach the key to `lease`. An existing key keeps its create revision."""
 
     key: bytes
     value: bytes
@@ -46,7 +46,7 @@ class Put:
 
 @frozen(kw_only=True)
 class Delete:
-    """Delete `key` if it is still the one that was made at revision `created`."""
+    """Delete `key`, but only if its create revision is still `created`."""
 
     key: bytes
     created: int
@@ -57,7 +57,7 @@ Write = Put | Delete
 
 @frozen(kw_only=True)
 class Grant:
-    """A lease that etcd granted, or renewed: `ttl_seconds` count from before the request was sent."""
+    """A lease that etcd granted or renewed. Count `ttl_seconds` from before the request was sent."""
 
     lease: int
     ttl_seconds: int

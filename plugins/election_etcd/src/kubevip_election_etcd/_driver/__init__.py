@@ -1,1 +1,1 @@
-"""Carries out the decisions of `_election`: keeps a connection, the lease and the view of the line."""
+"""The I/O for the decisions of `_election`: maintains the connection, the lease and the cached keys."""

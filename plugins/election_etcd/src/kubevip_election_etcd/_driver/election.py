@@ -1,4 +1,4 @@
-"""The election as the core sees it. One connection and one lease serve all groups of this node."""
+"""The election object that the core calls. All groups of this node share one connection and one lease."""
 
 from __future__ import annotations
 
@@ -31,20 +31,21 @@ from kubevip_netfilter import clock
 
 logger = logging.getLogger("kubevip.etcd")
 
-#: A token of etcd is good for five minutes by default, and the last will needs a valid one.
+#: How often the auth token is refreshed. An etcd token expires after five minutes by default, and the cleanup action
+#: (see `_will`) needs a valid token.
 TOKEN_SECONDS = 60.0
 
-#: How long the lease may take to be revoked in the end, when nothing hangs on it any more.
+#: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
 REVOKE_SECONDS = 1.0
 
-#: By state folder, node and prefix, the last terms that this process reported. An election that is opened again must
-#: not repeat them, even if etcd lost its data.
+#: The last term that this process reported for each group, by state directory, node and prefix. A reopened election
+#: must not reuse a term, even if etcd has lost its data.
 _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
 @asynccontextmanager
 async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdElection]:
-    """Run the election while the body runs. It sends etcd no request before the first candidacy."""
+    """Run the election for the `async with` block. etcd is first contacted when `campaign` is called."""
     election = EtcdElection(config, host)
     with election.will.kept():
         async with create_task_group() as tg:
@@ -58,7 +59,7 @@ async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdEl
 
 
 def credentials_of(config: EtcdConfig) -> Credentials:
-    """Return the credentials that the configuration names."""
+    """Return the configured credentials."""
     return Credentials(
         ca_file=config.ca_file,
         cert_file=config.cert_file,
@@ -69,10 +70,10 @@ def credentials_of(config: EtcdConfig) -> Credentials:
 
 
 class EtcdElection:
-    """Stands for groups in etcd."""
+    """Runs this node's leader election in etcd, for all of its groups of virtual IPs."""
 
     def __init__(self, config: EtcdConfig, host: Host) -> None:
-        """Put the parts together; nothing happens before `run`, nor before the first candidacy."""
+        """Create the components. They stay idle until both `run` and `campaign` have been called."""
         node = host.node_name
         timing = config.timing
         credentials = credentials_of(config)
@@ -91,13 +92,14 @@ class EtcdElection:
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true: a node writes its fitness beside its name, and the fittest is next in line."""
+        """Always true: each node publishes its fitness (a health score), and the fittest is next in the queue."""
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the leases of all candidates of a group, this node's first; no other etcd has given any of them.
+        """Return the lease IDs of a group's candidates, this node's first. They identify this etcd cluster.
 
-        The cluster ID would not do: it is made of the members' URLs, and another etcd may have the same.
+        The cluster ID is not unique enough: etcd derives it from the members' URLs, so another cluster may have the
+        same ID.
         """
         if not self._keeper.id:
             return ()
@@ -105,11 +107,11 @@ class EtcdElection:
         return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._table[group].line))))
 
     def why_nobody_leads(self, group: str) -> str:
-        """Return the problem of the connection to etcd, if it has one."""
+        """Return why etcd is unusable, or "" if the connection works."""
         return f"etcd cannot be used: {problem}" if (problem := self._link.problem) else ""
 
     async def run(self) -> None:
-        """Work from the first candidacy on, until cancelled."""
+        """Wait for the first call of `campaign`, then run the election until cancelled."""
         await self._is_wanted.wait()
         async with create_task_group() as tg:
             tg.start_soon(self._groups.run)
@@ -122,7 +124,7 @@ class EtcdElection:
             logger.warning("lease=%x was not revoked, and blocks a successor until it ends by itself", lease)
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Stand until cancelled; returns when this node has left the line, or when the grace is over."""
+        """Be a candidate for a group until cancelled, then leave its queue within the grace period."""
         group = candidacy.group
         participant = self._table[group]
         reporter = self._groups.reporters[group] = Reporter(candidacy, participant, self._last_terms)
@@ -157,7 +159,7 @@ class EtcdElection:
         """
         participant = self._table[group]
         line = participant.line
-        with move_on_after(GO_BACK_SECONDS):  # a node that goes to the end of the line is away for a moment
+        with move_on_after(GO_BACK_SECONDS):  # a node that requeues is briefly missing from the queue
             await self._groups.changed.wait_until(lambda _: not participant.refusal(to))
         if why := participant.refusal(to):
             raise ElectionError(f"group {group!r}: {why}")
@@ -177,7 +179,7 @@ class EtcdElection:
             self._groups.review_groups((group,))
 
     def status(self) -> Mapping[str, object]:
-        """Return endpoint, lease, time left, and problems; JSON-compatible."""
+        """Return the endpoint, the lease, its remaining time and any problems, as JSON-compatible data."""
         keeper = self._keeper
         now = clock.now()
         left = keeper.lease.remaining_seconds
@@ -209,7 +211,7 @@ class EtcdElection:
         return described
 
     async def _use(self, connection: Connection) -> None:
-        """Run lease, watch and writes over one connection, until one of them fails."""
+        """Run the lease renewal, the watch and the writes on one connection, until any of them fails."""
         self._connection = connection
         try:
             async with create_task_group() as tg:
@@ -224,7 +226,7 @@ class EtcdElection:
                 raise
             raise _first(failures) from None
         finally:
-            self._groups.renew()  # it may have run out
+            self._groups.renew()  # the lease may have expired
 
     async def _write(self, connection: Connection) -> None:
         try:
@@ -263,6 +265,6 @@ class EtcdElection:
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:
-    """Return the first error of a group: the later ones follow from it, and say less."""
+    """Return the first error of an exception group. The later errors are only its consequences."""
     first = group.exceptions[0]
     return _first(first) if isinstance(first, BaseExceptionGroup) else first

@@ -1,4 +1,4 @@
-"""Follows the keys of all groups: a list, then a watch from there on."""
+"""Keeps a local copy of the election's keys: lists them, then watches from that revision."""
 
 from __future__ import annotations
 
@@ -15,15 +15,18 @@ from kubevip_netfilter import clock
 
 
 class Follower:
-    """Keeps the table up to date. `is_current`: the table is up to date now. `has_begun`: it ever was."""
+    """Syncs the group table with etcd.
+
+    `is_current` is true while the table is in sync. `has_begun` is true after the first sync.
+    """
 
     def __init__(
         self, table: GroupTable, groups: Groups, writer: Writer, ttl_seconds: float, listed: Callable[[], None]
     ) -> None:
-        """Begin without any keys.
+        """Start with no keys.
 
-        :param ttl_seconds: how long a holder may go on after etcd has lost its key.
-        :param listed: called after each list.
+        :param ttl_seconds: how long a holder may keep its addresses after etcd has lost its key.
+        :param listed: called each time the keys have been listed.
         """
         self.is_current = self.has_begun = False
         self._table = table
@@ -33,10 +36,10 @@ class Follower:
         self._listed = listed
         self._cluster = self._revision = 0
         self.drained: Latest[str | None] = Latest(None)
-        """The value of the key of drained backends; "" if there is none, None before the first list."""
+        """The value of the key that lists drained backends: "" if the key is absent, None before the first sync."""
 
     async def run(self, connection: Connection) -> None:
-        """Follow the keys over one connection.
+        """List and watch the keys on one connection.
 
         :raises EtcdError: the connection broke, or its endpoint has no leader.
         """
@@ -50,7 +53,7 @@ class Follower:
                     while True:
                         self._apply_changes(await next_changes())
             except CompactedError:
-                pass  # the next list covers the changes that etcd has forgotten
+                pass  # list again, which covers the compacted changes
 
     def _apply_changes(self, changes: Sequence[Change]) -> None:
         groups: dict[str, None] = {}
@@ -66,7 +69,7 @@ class Follower:
 
     def _apply_listing(self, listing: Listing) -> None:
         is_other = self._cluster not in (0, listing.cluster) or listing.revision < self._revision
-        if is_other:  # restored from a backup, or made anew: the holder may not know yet
+        if is_other:  # etcd was restored from a backup or recreated, and the holder may not know yet
             self._groups.store_quiet_until = clock.now() + self._ttl_seconds
             self._groups.review_at(self._groups.store_quiet_until)
         self._cluster = listing.cluster

@@ -1,4 +1,4 @@
-"""Carries out the decisions of the participants, and passes the results to the reporters."""
+"""Executes each group's election decision, and passes the result to the group's `Reporter`."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ from kubevip_netfilter import clock
 
 
 class Groups:
-    """The groups of this node. `changed` is set after each review; `moving` has the target of each requested move."""
+    """Reconciles this node's groups. To review a group is to decide its next step and execute it.
+
+    `changed` is set after each review. `moving` maps a group to the target node of a requested move.
+    """
 
     def __init__(self, node: str, table: GroupTable, writer: Writer, keeper: LeaseKeeper) -> None:
         self.changed: Latest[object] = Latest(None)
         self.moving: dict[str, str] = {}
         self.reporters: dict[str, Reporter] = {}
-        self.store_quiet_until = -math.inf  # etcd has lost its keys: no tenure begins before then
+        self.store_quiet_until = -math.inf  # after etcd lost its keys, take no group before this time
         self._node = node
         self._table = table
         self._writer = writer
@@ -36,7 +39,7 @@ class Groups:
         self._is_earlier = Event()
 
     async def run(self) -> None:
-        """Review all groups at the times that `review_at` names, until cancelled."""
+        """Review all groups at the times scheduled with `review_at`, until cancelled."""
         while True:
             with move_on_after(self._review_at - clock.now()):
                 await self._is_earlier.wait()
@@ -46,7 +49,7 @@ class Groups:
                 self.review_groups(self._table)
 
     def review_groups(self, groups: Iterable[str]) -> None:
-        """Decide anew for some groups, and report to their candidacies."""
+        """Decide and execute the next step for each of `groups`, and report the leadership to the core."""
         for group in groups:
             if self._keeper.id:
                 self._carry_out(group)
@@ -57,13 +60,17 @@ class Groups:
         self.changed.set(object())
 
     async def leave(self, group: str) -> None:
-        """Return when this node has no key in the line of a group for which it stands no more."""
+        """Wait until this node's key is deleted from the queue of a group whose candidacy has ended."""
         left = self._leaving[group] = Event()
         self.review_groups((group,))
         await left.wait()
 
     def renew(self) -> None:
-        """Report the lease to the candidacies that do not share it; to all if it was replaced or ran out."""
+        """Report a lease renewal to the core.
+
+        Groups that share the `Lease` object see renewals directly. They get a report only if the lease was replaced or
+        has expired.
+        """
         lease = self._keeper.lease
         before = self._reported_lease
         self._reported_lease = lease
@@ -106,7 +113,7 @@ class Groups:
             self._writer.ask(Delete(key=key.key, created=key.created))
 
     def review_at(self, moment: float) -> None:
-        """Review all groups at `moment`, on `clock`, if not before."""
+        """Schedule a review of all groups for `moment`, a time on `clock`, at the latest."""
         if moment < self._review_at:
             self._review_at = moment
             self._is_earlier.set()

@@ -1,4 +1,4 @@
-"""Keeps the lease to which all keys of this node are attached."""
+"""Maintains the etcd lease to which all keys of this node are attached."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from kubevip_netfilter import clock
 
 
 class LeaseKeeper:
-    """Gets a lease from etcd, renews it, and gets another one when it has ended.
+    """Acquires an etcd lease, renews it, and acquires a new lease if it is lost.
 
-    `id` is the lease's ID in etcd, 0 while there is none. `lease` ends when this node must have withdrawn; once it has
-    run out it is replaced, even if etcd renews the same ID later. `answered_at` is when etcd last renewed it, on
-    `clock`, and `answer_seconds` how long that took.
+    `id` is the lease ID in etcd, or 0 without a lease. `lease` is the local deadline by which this node must have
+    withdrawn its addresses. An expired `lease` is replaced by a new object, even if etcd later renews the same ID.
+    `answered_at` is the time of the last renewal on `clock`, and `answer_seconds` is its latency.
     """
 
     def __init__(self, timing: Timing, changed: Callable[[], None], renewed: Callable[[], None]) -> None:
@@ -39,9 +39,9 @@ class LeaseKeeper:
         self._renewed = renewed
 
     async def run(self, connection: Connection) -> None:
-        """Keep the lease over one connection.
+        """Keep renewing the lease on one connection.
 
-        :raises EtcdError: the endpoint does not renew it in time. The lease goes on: another endpoint may renew it.
+        :raises EtcdError: the endpoint failed to renew the lease in time. Another endpoint may still renew it.
         """
         while True:
             if not self.id:
@@ -52,7 +52,7 @@ class LeaseKeeper:
                 self.lose()
 
     def lose(self) -> None:
-        """Note that the lease has ended, and every key with it."""
+        """Record that the lease no longer exists, and that etcd has therefore deleted this node's keys."""
         self.lease = Lease(-math.inf)
         self.id = 0
         self._changed()
@@ -82,7 +82,7 @@ class LeaseKeeper:
         self.answered_at = clock.now()
         self.answer_seconds = self.answered_at - sent_at
         self.renewals.add(self.answer_seconds)
-        # Use the server's TTL, counted from before the request: the answer may have been slow.
+        # Use the server's TTL, and count it from before the request, because the response may have been delayed.
         until = clock.in_loop_time(sent_at + Timing(ttl_seconds=grant.ttl_seconds).hold_seconds)
         if not self.lease.renew(until):
             self.lease = Lease(until)

@@ -1,4 +1,4 @@
-"""Keeps a connection to etcd: to one endpoint of several, and to the next one when that fails."""
+"""Maintains a connection to etcd, and fails over to the next endpoint when the current one fails."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from kubevip_election_etcd._client.errors import BrokenOffError, EtcdError
 
 logger = logging.getLogger("kubevip.etcd")
 
-#: Pauses after failures: none before the next endpoint was tried, then doubled up to the longest. A lease of three
-#: seconds has to survive some of them.
+#: The retry backoff. It starts after every endpoint has failed, and doubles up to the maximum. The delays are short,
+#: because a lease of three seconds has to survive several of them.
 FIRST_PAUSE_SECONDS = 0.05
 LONGEST_PAUSE_SECONDS = 0.4
 
@@ -29,10 +29,7 @@ class Link:
     def __init__(
         self, endpoints: Sequence[Endpoint], credentials: Credentials, answer_seconds: float, rng: Random
     ) -> None:
-        """Begin with the first endpoint.
-
-        An endpoint that takes longer than `answer_seconds` for an answer is given up.
-        """
+        """Start with the first endpoint. An endpoint has failed if a response takes over `answer_seconds`."""
         self.endpoints = tuple(endpoints)
         self.endpoint = endpoints[0]
         self.problems = dict[str, str]()
@@ -40,7 +37,7 @@ class Link:
         self._credentials = credentials
         self._answer_seconds = answer_seconds
         self._rng = rng
-        self._failures = 0  # in a row
+        self._failures = 0  # consecutive failures
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
 
     @property
@@ -49,7 +46,7 @@ class Link:
         return "" if self.is_up else next(reversed(self.problems.values()), "not connected yet")
 
     async def run(self, use: Callable[[Connection], Awaitable[None]]) -> None:
-        """Run `use` over one connection after the other, until cancelled; after an `EtcdError` over the next."""
+        """Connect and run `use`, until cancelled. After an `EtcdError`, run it again on the next endpoint."""
         for endpoint in cycle(self.endpoints):
             self.endpoint = endpoint
             try:
@@ -63,9 +60,9 @@ class Link:
                 await sleep(self._backoff.next(self._rng.random()))
 
     async def ask_once(self, use: Callable[[Connection], Awaitable[None]]) -> bool:
-        """Run `use` over a connection of its own, to the endpoint that was in use last, else to another.
+        """Run `use` on a separate connection. Try the last used endpoint first, then the other endpoints.
 
-        Return False when all of them fail.
+        Return False if every endpoint fails.
         """
         for endpoint in dict.fromkeys((self.endpoint, *self.endpoints)):
             try:
@@ -77,7 +74,7 @@ class Link:
         return False
 
     def mark_working(self) -> None:
-        """Note that the current endpoint works."""
+        """Record that the current endpoint works, and reset the backoff."""
         if not self.is_up:
             logger.info("endpoint=%s answers", self.endpoint.url)
         self.is_up = True
@@ -89,12 +86,12 @@ class Link:
         url = self.endpoint.url
         if self.problems.get(url) != problem:
             logger.warning("endpoint=%s failed: %s", url, problem.removeprefix(f"{url}: "))
-        self.problems.pop(url, None)  # the newest one comes last
+        self.problems.pop(url, None)  # keep the newest problem last
         self.problems[url] = problem
         self._failures += 1
         self.is_up = False
 
 
 def _hint(endpoint: Endpoint) -> str:
-    """Name the usual cause when an endpoint breaks off before its first answer."""
+    """Return the likely cause for an endpoint that disconnects before its first response."""
     return "; does it accept certFile?" if endpoint.is_secure else "; does it want https?"

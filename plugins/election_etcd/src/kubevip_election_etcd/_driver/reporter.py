@@ -1,4 +1,4 @@
-"""One group's candidacy: reports its leadership, and gives the group to the next in line."""
+"""Reports one group's leadership to the core, and hands the group over to the next candidate."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from kubevip_election_etcd._election.participant import Participant
 
 
 class Reporter:
-    """Reports to the core who holds a group, by its line of candidates and the lease."""
+    """Tells the core which node holds a group, based on the candidate queue and this node's lease."""
 
     def __init__(self, candidacy: Candidacy, participant: Participant, last_terms: MutableMapping[str, int]) -> None:
-        """Begin as a follower of nobody.
+        """Start as a follower with no known leader.
 
         :param last_terms: by group, the last term that this process has reported.
         """
@@ -24,8 +24,8 @@ class Reporter:
         self._candidacy = candidacy
         self._participant = participant
         self._last_terms = last_terms
-        self._why = Latest("")  # not empty while the group is being given away
-        self._lease: Lease | None = None  # the lease of the tenure that is reported now
+        self._why = Latest("")  # the reason for a handover in progress, else ""
+        self._lease: Lease | None = None  # the lease under which this node currently reports itself as holder
         self._term = 0
         self._cause = Cause(why="")
         self._leader: str | None = None
@@ -34,8 +34,9 @@ class Reporter:
     def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
         """Report the group's leadership, if it has changed.
 
-        :param lease: this node's lease; a new object after the previous one ran out.
-        :param is_waiting_for_store: begin no tenure: etcd has lost its keys, so another node may still hold.
+        :param lease: this node's lease. It is a new object if the previous lease has expired.
+        :param is_waiting_for_store: if true, do not become the holder. etcd has lost its keys, so another node may
+            still hold the group.
         """
         if self._why.value:
             return
@@ -59,11 +60,11 @@ class Reporter:
             self._follow(leader)
 
     def hand_over(self, why: str) -> None:
-        """Begin to give the group away."""
+        """Start handing the group over to the next candidate."""
         self._why.set(why)
 
     async def give_away(self, let_go: Callable[[], None]) -> None:
-        """Withdraw the addresses and call `let_go` whenever the group is to be given away; until cancelled."""
+        """For each handover, wait until the addresses are withdrawn, then call `let_go`. Runs until cancelled."""
         while True:
             await self._why.wait_until(bool)
             until = self._lease.valid_until if self._lease is not None else current_time()
@@ -76,7 +77,7 @@ class Reporter:
             let_go()
 
     def _begin(self, lease: Lease, created: int) -> None:
-        """Begin a tenure. The revision of the key grows with each tenure of a group, on any node."""
+        """Become the holder. The term comes from the key's create revision, which grows with each new holder."""
         group = self._candidacy.group
         self._lease = lease
         self._term = self._last_terms[group] = max(self._last_terms.get(group, 0) + 1, created)
@@ -85,7 +86,7 @@ class Reporter:
         self._before = None
 
     def _find_cause(self) -> tuple[str, str]:
-        """Return the kind and the words of the cause for which this node holds the group now."""
+        """Return why this node became the holder, as a `Cause` kind and a message."""
         participant = self._participant
         before = self._before
         if participant.move_to == participant.node:

@@ -1,6 +1,6 @@
-"""Carries out writes, many keys at once, and each only once while its outcome is unknown.
+"""Sends writes to etcd in batches, and does not repeat a write that is still in flight.
 
-The watch shows whether a write was carried out; answers only report refusals.
+The watch confirms that a write was applied. The response to a write is only checked for errors.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ class Writer:
         self._has_work = Event()
 
     def ask(self, write: Write) -> None:
-        """Queue a write, unless the same one is under way."""
+        """Queue a write, unless an identical write is in flight."""
         if self._sent.get(write.key) != write:
             self._waiting[write.key] = write
             self._has_work.set()
 
     def settle(self, key: bytes) -> None:
-        """Note that a key has changed: the request for it has been carried out, or is out of date."""
+        """Record that the watch saw `key` change, so its write in flight was applied or is obsolete."""
         self._sent.pop(key, None)
 
     def forget(self) -> None:
-        """Forget all writes: their outcome is unknown. The next review queues the needed ones again."""
+        """Drop all writes, because their outcome is unknown. The next review queues the needed ones again."""
         self._waiting.clear()
         self._sent.clear()
 

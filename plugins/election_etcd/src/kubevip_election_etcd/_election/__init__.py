@@ -1,1 +1,1 @@
-"""Elects the holder of each group, without input or output: candidates stand in line, and the first one holds."""
+"""The election logic, without I/O. Candidates form a queue, and the first candidate holds the group."""

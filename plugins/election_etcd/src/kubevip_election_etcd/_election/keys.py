@@ -1,9 +1,12 @@
-"""The meaning of the keys in the store. `etcdctl elect PREFIX/GROUP` reads and writes the same ones.
+"""The layout of the keys in etcd. It is compatible with `etcdctl elect PREFIX/GROUP`.
 
-PREFIX/GROUP/LEASE is a candidate; its value is the node, and a space and its fitness unless that is 100. A drained node
-writes the fitness as 00. Of the keys of a group the one that was made first holds it.
-PREFIX/GROUP:move names the node that the group is to move to.
-PREFIX/:drained has the backends that `kubevip backend` has drained.
+PREFIX/GROUP/LEASE is a candidate. Its value is the node name, followed by a space and the node's fitness (a health
+score from 0 to 100) unless the fitness is 100. A drained node writes its fitness as 00. The candidate with the oldest
+key holds the group.
+
+PREFIX/GROUP:move names the target node of a requested move.
+
+PREFIX/:drained lists the backends that `kubevip backend` has drained.
 """
 
 from __future__ import annotations
@@ -20,13 +23,13 @@ DRAINED_SUFFIX = b" 00"
 
 _MOVE = ":move"
 
-#: A name of another program can be longer; a person needs no more of it.
+#: Node names are truncated to this length, because another program may write a value of any length.
 _LONGEST_NAME = 80
 
 
 @frozen(kw_only=True)
 class Subject:
-    """The subject of a key: a candidate for `group`, or the request to move it."""
+    """What a key represents: a candidate for `group`, or a request to move that group."""
 
     group: str
     is_move: bool
@@ -34,7 +37,7 @@ class Subject:
 
 @frozen(kw_only=True)
 class Keys:
-    """The keys below `prefix`, which begins with a slash and has none at its end."""
+    """Builds and parses the keys below `prefix`, which has a leading slash and no trailing slash."""
 
     prefix: str
 
@@ -53,15 +56,15 @@ class Keys:
         return f"{self.prefix}/{quote(group, safe='')}"
 
     def candidate(self, group: str, lease: int) -> bytes:
-        """Return the key of the candidate whose lease this is."""
+        """Return the candidate key of the node that owns `lease`."""
         return f"{self.election(group)}/{lease:x}".encode()
 
     def move(self, group: str) -> bytes:
-        """Return the key that says where a group is to move."""
+        """Return the key that names the target node of a group's move."""
         return f"{self.election(group)}{_MOVE}".encode()
 
     def subject_of(self, key: bytes) -> Subject | None:
-        """Return the subject of a key; None for a key that belongs to no election."""
+        """Return what a key represents, or None if the key is not part of an election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:
             return Subject(group=unquote(name), is_move=False) if candidate else None
@@ -69,7 +72,7 @@ class Keys:
 
 
 def lease_of(key: bytes) -> str:
-    """Return the lease that is in a candidate's key, as etcd writes it."""
+    """Return the lease ID in a candidate key, in hexadecimal as etcd prints it."""
     return key.rpartition(b"/")[2].decode(errors="replace")
 
 
@@ -81,7 +84,7 @@ def write_value(node: str, fitness: int, *, is_drained: bool = False) -> bytes:
 
 
 def read_value(value: bytes) -> tuple[str, int]:
-    """Return the node and its fitness; a value without a fitness, as `etcdctl elect` writes it, means fit."""
+    """Parse a candidate's value into node and fitness. `etcdctl elect` writes no fitness, which means 100."""
     text = value.decode(errors="replace")
     node, _, fitness = text.rpartition(" ")
     if node and fitness.isascii() and fitness.isdecimal() and len(fitness) < 4:

@@ -1,4 +1,4 @@
-"""The candidates of one group, in the order in which they came. The first one holds the group."""
+"""The queue ("line") of a group's candidates, oldest first. The first candidate holds the group."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from attrs import frozen
 from kubevip_election_etcd._client.values import KeyValue
 from kubevip_election_etcd._election.keys import DRAINED_SUFFIX, read_value
 
-#: A node that is less fit than this cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
+#: A node with a lower fitness can serve only part of a group; see `kubevip.abc.SupportsFitness`.
 _HOLDS_ALL = 50
 
 
 @frozen(kw_only=True)
 class Candidate:
-    """A key that stands for a node. `created` is the revision at which it was made, which is its place in line."""
+    """A node's entry in the queue. `created` is its key's create revision, which sets its position."""
 
     key: bytes
     node: str
@@ -32,15 +32,15 @@ class Candidate:
 
     @property
     def grade(self) -> int:
-        """How much of the group the candidate would serve: from 0 for nothing to 50 for all."""
+        """How much of the group the candidate can serve, from 0 (nothing) to 50 (everything)."""
         return min(self.fitness, _HOLDS_ALL)
 
 
 class Line:
-    """The candidates for a group, in order.
+    """The queue of a group's candidates, ordered by create revision.
 
-    No candidate can get ahead: a new key has a higher revision than all before it. So the first one stays first, even
-    if it misses later changes, until its key is deleted.
+    A new key has a higher revision than all existing keys, so candidates never overtake each other. The first candidate
+    stays first until its key is deleted, even if it misses later watch events.
     """
 
     def __init__(self) -> None:
@@ -54,16 +54,16 @@ class Line:
 
     @property
     def first(self) -> Candidate | None:
-        """The candidate that holds the group, or will as soon as it knows."""
+        """The candidate that holds the group, or will hold it once it sees that it is first."""
         return next(iter(self), None)
 
     @property
     def has_spare(self) -> bool:
-        """Whether another node that is fit stands behind the first one."""
+        """Whether another fit node is in the queue, so that a failover is possible."""
         first = self.first
         return first is not None and any(it.fitness > 0 and it.node != first.node for it in self.by_key.values())
 
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:
-        """Return the candidates that came after `candidate`, the next one first."""
+        """Return the candidates that are queued behind `candidate`, in order."""
         everybody = tuple(self)
         return everybody[everybody.index(candidate) + 1 :]

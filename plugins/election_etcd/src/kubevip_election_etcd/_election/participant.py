@@ -23,19 +23,20 @@ from kubevip_election_etcd._election.line import Candidate, Line
 if TYPE_CHECKING:
     from kubevip import Placement
 
-#: A group leaves a node that is unfit at most this often, and a node goes back in line at most this often: nodes that
-#: are configured differently may never agree on who is better.
+#: Rate limits: the minimum time between two handovers for lack of fitness, and between two requeues of a node. They are
+#: needed because nodes with different configurations may never agree on the better candidate.
 UNFIT_MOVE_SECONDS = 10.0
 GO_BACK_SECONDS = 0.5
 
-#: In an empty line a node lets preferred nodes go first: so many of them at most, for so long each.
+#: A node delays joining an empty queue by PREFERENCE_SECONDS for each node that is preferred over it, counting up to
+#: FURTHEST_RANK nodes.
 FURTHEST_RANK = 4
 PREFERENCE_SECONDS = 0.05
 
 
 @frozen(kw_only=True)
 class Stay:
-    """Change nothing; look again at `until`, a reading of the caller's clock, if nothing happens before."""
+    """Do nothing. Decide again on the next change, or at the latest at `until` on the caller's clock."""
 
     until: float = math.inf
 
@@ -47,7 +48,7 @@ class Join:
 
 @frozen(kw_only=True)
 class Leave:
-    """Delete this node's key if it is still the one that was made at revision `created`."""
+    """Delete this node's key, but only if its create revision is still `created`."""
 
     created: int
 
@@ -63,9 +64,9 @@ Decision = Stay | Join | Leave | HandOver
 
 
 class Participant:
-    """The known state of a group, and this node's aim for it. Times are readings of one clock, given by the caller.
+    """This node's election state machine for one group. The caller passes in all times, from one clock.
 
-    `key` is this node's, and changes with its lease; `move_to` is the node that the group is asked to move to.
+    `key` is this node's candidate key, which changes with its lease. `move_to` is the target node of a requested move.
     """
 
     def __init__(self, node: str) -> None:
@@ -77,25 +78,25 @@ class Participant:
         self.node = node
         self._placement: Placement | None = None
         self._stands_since = self._went_back_at = self._gave_away_at = -math.inf
-        self._next: tuple[bytes, int] | None = None  # the next in line and its grade, since `_next_since`
+        self._next: tuple[bytes, int] | None = None  # key and grade of the next candidate, since `_next_since`
         self._next_since = math.inf
-        self._held: int = 0  # the revision of the key by which this node holds
-        self._spent: int = 0  # the revision of the key that is to be deleted
+        self._held: int = 0  # the create revision of the key with which this node holds the group
+        self._spent: int = 0  # the create revision of the key that must be deleted
         self._handing_over: HandOver | None = None
 
     @property
     def is_idle(self) -> bool:
-        """Whether this node neither stands for the group nor has a key in its line."""
+        """Whether this node has stopped being a candidate, and its key has left the queue."""
         return self._placement is None and self.mine is None
 
     @property
     def mine(self) -> Candidate | None:
-        """This node's place in line."""
+        """This node's entry in the queue, if it has one."""
         return self.line.by_key.get(self.key)
 
     @property
     def created(self) -> int:
-        """The revision at which the key was made that this node holds the group on; 0 while it does not."""
+        """The create revision of this node's key while the node holds the group, else 0."""
         mine = self.mine
         return self._held if mine is not None and mine.created == self._held else 0
 
@@ -106,19 +107,19 @@ class Participant:
         self._stands_since = now
 
     def withdraw(self) -> None:
-        """End the candidacy; the group's addresses are withdrawn."""
+        """Stop being a candidate. The caller must have withdrawn the group's addresses."""
         self._placement = None
         self.let_go()
 
     def let_go(self) -> None:
-        """Hold the group no more, as its addresses are withdrawn. This node goes to the end of the line."""
+        """Release the group after its addresses were withdrawn. This node moves to the end of the queue."""
         if (mine := self.mine) is not None:
             self._spent = mine.created
         self._held = 0
         self._handing_over = None
 
     def decide(self, now: float) -> Decision:
-        """Return the next step at `now`; the same step again until the line shows its result."""
+        """Return the next step at time `now`. The same step is returned until the queue reflects its result."""
         mine = self.mine
         if mine is None:
             self._held = 0
@@ -153,12 +154,12 @@ class Participant:
         return ""
 
     def _join(self, now: float) -> Decision:
-        """Stand in line; if the line is empty, let preferred nodes go first."""
+        """Join the queue. If the queue is empty, first give preferred nodes time to join."""
         due = self._stands_since + min(self._preference(self.node), FURTHEST_RANK) * PREFERENCE_SECONDS
         return Stay(until=due) if now < due and not self.line else Join()
 
     def _hold(self, mine: Candidate, now: float) -> Decision:
-        """Keep the group, or decide to give it to the next in line; that decision stays until `let_go`."""
+        """Keep the group, or decide to hand it to the next candidate. A handover is final until `let_go`."""
         if self._handing_over is not None:
             return self._handing_over
         decision = self._find_reason_to_move(mine, now)
@@ -188,7 +189,7 @@ class Participant:
         return HandOver(why="preferred") if now >= due else Stay(until=due)
 
     def _rank(self, candidate: Candidate) -> tuple[bool, int, int]:
-        """Return how well a candidate suits the group; the smallest is the best."""
+        """Return a candidate's sort key. The best candidate has the smallest key."""
         is_move_target = candidate.node == self.move_to and candidate.grade > 0
         return not is_move_target, -candidate.grade, self._preference(candidate.node)
 

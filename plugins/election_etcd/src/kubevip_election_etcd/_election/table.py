@@ -1,4 +1,4 @@
-"""All groups that are in the store: the candidates for each, and this node's next step."""
+"""The local copy of the election state in etcd, with one `Participant` for each group."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from kubevip_election_etcd._election.participant import Participant
 
 
 class GroupTable:
-    """Keeps one participant for each group. `lease` is this node's, 0 while it has none.
+    """Maps each group to its participant. `lease` is this node's lease ID, or 0 without a lease.
 
-    `move_keys` are the keys that ask for a group to be moved, by group.
+    `move_keys` maps a group to the key that requests its move.
     """
 
     def __init__(self, node: str, keys: Keys) -> None:
@@ -27,20 +27,20 @@ class GroupTable:
         return iter(tuple(self._participants))
 
     def __getitem__(self, group: str) -> Participant:
-        """Return the participant of a group, also of one without candidates."""
+        """Return a group's participant, and create it if the group is unknown."""
         if (found := self._participants.get(group)) is None:
             found = self._participants[group] = Participant(self._node)
             found.key = self.keys.candidate(group, self.lease)
         return found
 
     def set_lease(self, lease: int) -> None:
-        """Stand with keys of another lease from now on."""
+        """Switch this node's candidate keys to a new lease."""
         self.lease = lease
         for group, participant in self._participants.items():
             participant.key = self.keys.candidate(group, lease)
 
     def list(self, found: Iterable[KeyValue]) -> None:
-        """Replace all known keys by those of a list."""
+        """Replace all known keys with the result of a range request."""
         for participant in self._participants.values():
             participant.line.by_key.clear()
             participant.move_to = ""
@@ -49,7 +49,7 @@ class GroupTable:
             self.change(key)
 
     def change(self, change: Change) -> str | None:
-        """Record a key that was written or deleted; return the group that it is about, if any."""
+        """Record that a key was written or deleted. Return the affected group, if any."""
         if (subject := self.keys.subject_of(change.key)) is None:
             return None
         participant = self[subject.group]

@@ -1,24 +1,25 @@
-"""The time spans that follow from the time to live of a lease."""
+"""The intervals and timeouts that are derived from the lease's TTL."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
-#: Renewals per time to live: several may be lost before the last one runs out. The longest pause lets a node notice a
-#: silent endpoint soon, also with a long time to live.
+#: Renewals per TTL, so that the lease survives several lost renewals. The maximum interval lets a node detect an
+#: unresponsive endpoint quickly even with a long TTL.
 _RENEWALS = 5
 _LONGEST_PAUSE_SECONDS = 2.0
 
-#: The least time that a holder needs to withdraw its addresses.
+#: The minimum time that a holder needs to withdraw its addresses.
 _LEAST_MARGIN_SECONDS = 0.2
 
 
 @frozen(kw_only=True)
 class Timing:
-    """How a lease of `ttl_seconds` is kept, and how long it is good for.
+    """How often a lease of `ttl_seconds` is renewed, and how long the holder may rely on it.
 
-    etcd counts from when it gets a renewal, and ends the lease up to half a second late. The holder counts from before
-    it sent it, and stops early by a tenth: so it has withdrawn before another node comes first.
+    etcd counts the TTL from when it receives a renewal, and expires the lease up to half a second late. The holder
+    counts from before it sent the renewal, and stops a tenth of the TTL early. The holder has therefore withdrawn its
+    addresses before another node becomes first in the queue.
     """
 
     ttl_seconds: int
@@ -30,5 +31,5 @@ class Timing:
 
     @property
     def hold_seconds(self) -> float:
-        """How long after a renewal was sent its lease is good for."""
+        """How long the holder may rely on the lease, counted from when it sent the renewal."""
         return self.ttl_seconds - max(self.ttl_seconds / 10, _LEAST_MARGIN_SECONDS)

@@ -1,1 +1,1 @@
-"""The last will: the parent process revokes the lease of a node whose process died."""
+"""The cleanup action ("will"): if the control process dies, its parent process revokes the etcd lease."""

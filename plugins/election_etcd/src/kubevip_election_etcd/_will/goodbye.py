@@ -1,8 +1,11 @@
-"""The last will of a node: its parent process revokes the lease, with a request that was finished beforehand.
+"""Revokes the lease of a crashed control process, with a request that was encoded in advance.
 
-It imports only the standard library and the keeper, which runs it. A notice, not a cleanup: it is sent only when the
-addresses were taken down. gRPC is HTTP/2 (RFC 9113), of which one call needs little: the request is bytes, and of the
-answer only its kind is read.
+The keeper (kubevip's supervising parent process) runs this module, so it imports only the standard library and the
+keeper. The keeper sends the request only after the addresses were removed, because revoking the lease lets another node
+take them.
+
+gRPC runs on HTTP/2 (RFC 9113). A single call needs little of that protocol: this module sends prepared bytes, and reads
+only the frame headers of the response.
 """
 
 from __future__ import annotations
@@ -14,14 +17,14 @@ import time
 
 from kubevip_keeper.tls import make_tls_context
 
-TYPE_CHECKING = False  # the module typing is not worth its memory here
+TYPE_CHECKING = False  # avoids importing `typing`, to save memory
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 FUNCTION = "kubevip_election_etcd._will.goodbye:say"
 
-#: The time for the whole will, less than the parent process allows, and the time for one endpoint. A lease that
-#: was not revoked ends by itself.
+#: The timeout of the whole cleanup action, which is below the parent process's limit, and the timeout per endpoint. If
+#: the revocation fails, the lease expires after its TTL.
 SECONDS = 2.5
 ENDPOINT_SECONDS = 0.8
 
@@ -40,17 +43,17 @@ _LARGEST_FRAME_BYTES = 1 << 14  # section 4.2: the limit, unless a client raises
 
 
 def frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
-    """Return a frame of HTTP/2."""
+    """Encode an HTTP/2 frame."""
     return len(content).to_bytes(3, "big") + bytes((kind, flags)) + stream.to_bytes(4, "big") + content
 
 
 def request(headers: bytes, message: bytes) -> bytes:
-    """Return the frames of the first call on a connection.
+    """Return the frames of the first gRPC call on a connection.
 
-    :param headers: the block of its header fields, as RFC 7541 has it.
+    :param headers: the HPACK-encoded header block (RFC 7541).
     :param message: the request, encoded as protobuf.
     """
-    prefixed = b"\0" + len(message).to_bytes(4, "big") + message  # gRPC: not compressed, so long
+    prefixed = b"\0" + len(message).to_bytes(4, "big") + message  # gRPC prefix: not compressed, then the length
     return frame(HEADERS, END_HEADERS, _STREAM, headers) + frame(DATA, END_STREAM, _STREAM, prefixed)
 
 
@@ -110,16 +113,16 @@ class _Call:
         self._connection.close()
 
     def ask(self, finished: bytes, deadline: float) -> None:
-        """Send a request and wait for its answer.
+        """Send an encoded request, and wait for the response.
 
-        :raises OSError: no answer came, or a refusal.
+        :raises OSError: etcd did not respond, or rejected the request.
         """
         self._deadline = deadline
         self._connection.sendall(finished)
         while True:
             kind, flags, stream = self._next_frame()
             if kind == DATA and stream == _STREAM:
-                return  # only a call that was carried out has a message in its answer
+                return  # only a successful call has a message in its response
             if kind == HEADERS and flags & END_STREAM:
                 raise OSError("etcd refused to revoke the lease, or it had ended")
             if kind in (RST_STREAM, GOAWAY):
@@ -153,5 +156,5 @@ def _context(will: Mapping[str, str]) -> ssl.SSLContext:
     context = make_tls_context(ca_file=will["ca"])
     context.set_alpn_protocols(["h2"])
     if will["certificate"]:
-        context.load_cert_chain(will["certificate"], will["key"], password="")  # never prompt for one
+        context.load_cert_chain(will["certificate"], will["key"], password="")  # never prompt for a passphrase
     return context

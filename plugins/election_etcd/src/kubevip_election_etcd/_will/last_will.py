@@ -1,4 +1,4 @@
-"""Writes the last will: the current way to reach etcd, and the request that revokes the lease."""
+"""Registers the cleanup action with the parent process: the endpoints, and the request that revokes the lease."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from kubevip_election_etcd._client.endpoint import Endpoint
 from kubevip_election_etcd._client.messages import LeaseRevokeRequest
 from kubevip_election_etcd._will import goodbye
 
-#: After the cleanups, which are below 100; other instances of the election follow.
+#: The position of the first instance's action. Actions below 100 clean up this node, and must run earlier.
 _FIRST_ORDER = 120
 
-#: Each instance of the election in this process leaves a will of its own, under an order of its own.
+#: The positions in use. Each instance of the election in this process registers its action at its own position.
 _orders: set[int] = set()
 
 
 class LastWill:
-    """Keeps the will of one instance up to date."""
+    """Keeps the cleanup action of one election instance up to date."""
 
     def __init__(self, leave: Will, endpoints: Sequence[Endpoint], credentials: Credentials) -> None:
-        """Begin without a will; nothing is left yet."""
+        """Start with no cleanup action registered."""
         self._leave = leave
         self._endpoints = endpoints
         self._credentials = credentials
@@ -35,7 +35,7 @@ class LastWill:
 
     @contextmanager
     def kept(self) -> Generator[None]:
-        """Withdraw the will in the end: a process that gets there has tried to revoke the lease itself."""
+        """Reserve a position, and unregister the action on exit, when this process has tried to revoke the lease."""
         self._order = next(order for order in count(_FIRST_ORDER) if order not in _orders)
         _orders.add(self._order)
         try:
@@ -45,9 +45,9 @@ class LastWill:
             self._leave(self._order, goodbye.FUNCTION, None)
 
     def set(self, lease: int, connection: Connection | None) -> None:
-        """Leave a will that revokes `lease`, at first by the endpoint of `connection`, and with its token.
+        """Register an action that revokes `lease`. It uses the token of `connection`, and tries its endpoint first.
 
-        A lease of 0 withdraws the will.
+        A lease of 0 unregisters the action.
         """
         if not lease or connection is None:
             self._leave(self._order, goodbye.FUNCTION, None)
