@@ -1,13 +1,14 @@
-"""Decides this node's next step for one group. No input or output, no clock, no chance.
+"""Decides this node's next election step for one group. The logic is deterministic, and uses no I/O and no clock.
 
 Rules
-1. The first in line holds the group, while its lease is good. It needs no request for that: no key can get ahead of its
-   own.
-2. A node that waits before a better one goes back to the end. So the best one is next when the holder is lost, and
-   a takeover needs no agreement.
-3. A holder gives the group away only to the next in line, and only for a reason: an operator asked for it, that node
-   can hold more of the group, or it is preferred and has been there for long enough.
-4. A node never holds again by a key whose deletion it has requested: the request may be carried out at any time.
+1. The first candidate in the queue holds the group while its lease is valid. It needs no request to confirm that,
+   because a newer key can never overtake its key.
+2. A waiting node that is ahead of a better candidate moves to the end of the queue. The best candidate is therefore
+   next when the holder fails, and a failover needs no further coordination.
+3. A holder hands the group only to the next candidate, and only for one of three reasons: an operator requested the
+   move, that node can serve more of the group, or that node is preferred and has waited for the failback delay.
+4. After a node has requested the deletion of its key, it never holds the group with that key again, because etcd may
+   apply the deletion at any time.
 """
 
 from __future__ import annotations

@@ -58,13 +58,13 @@ def request(headers: bytes, message: bytes) -> bytes:
 
 
 def say(payload: bytes) -> Iterator[None]:
-    """Revoke the lease; return when etcd has answered.
+    """Revoke the lease, and return when etcd has responded.
 
-    Connects and runs the TLS handshake before it yields; sends the request after that. `payload` is JSON:
-    `endpoints`, each with `host`, `port`, `is_secure` and `request` (hexadecimal), to be tried in their order, and the
-    paths `ca`, `certificate` and `key`, which may be null.
+    This generator connects and completes the TLS handshake, yields once, and then sends the request. `payload` is a
+    JSON object. Its `endpoints` are tried in order, and each has `host`, `port`, `is_secure` and `request`
+    (hexadecimal). Its `ca`, `certificate` and `key` are file paths, or null.
 
-    :raises OSError: no endpoint has revoked it; says why the last one did not.
+    :raises OSError: every endpoint failed. The error is that of the last endpoint.
     """
     will = json.loads(payload)
     deadline = time.monotonic() + SECONDS
