@@ -1,1 +1,1 @@
-"""Commands as health checks, as hooks, and around an address; a plugin of kubevip."""
+"""A kubevip plugin that runs commands: as health checks, as event hooks, and before and after a failover."""

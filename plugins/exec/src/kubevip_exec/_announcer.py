@@ -1,7 +1,7 @@
-"""The announcer `exec`: a command before a group's addresses are announced, and one after they are withdrawn.
+"""The announcer `exec`: runs one command before a group's addresses are announced, and one after their withdrawal.
 
-The core enters the announcers of an address in order and leaves them in reverse, and the election releases last. So
-this one only has to stand first in `announce`. The addresses of a group share one run of each command.
+The core starts an address's announcers in order, stops them in reverse order, and releases the election last. Listing
+this announcer first in `announce` therefore wraps all other announcers. Each command runs once for the whole group.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.exec")
 
-#: The commands of so many groups run at the same time.
+#: The maximum number of groups whose commands run concurrently.
 MOST_RUNNING = 8
 
 
 @define(eq=False)
 class _Group:
-    """The progress of one group's commands."""
+    """The state of one group's `before` and `after` commands."""
 
     addresses: list[str] = field(factory=list[str])
     users: int = 0
-    """The addresses that are announced, or wait for `before`."""
+    """The number of addresses that are announced, or are waiting for `before`."""
     outcome: str | None = None
     """Why `before` failed, or "" if it succeeded; None if it has yet to run."""
     needs_after: bool = True
-    """True at the start as well: a control process that crashed has not run `after`."""
+    """Initially true, because the previous control process may have crashed before it ran `after`."""
     turn: Lock = field(factory=Lock)
 
 
 class CommandAnnouncer:
-    """Runs `before` for the first address of a group that comes, and `after` when the last one has gone."""
+    """Runs `before` when a group's first address is announced, and `after` when its last one is withdrawn."""
 
     def __init__(self, config: AnnouncerConfig, host: Host) -> None:
         self._config = config
@@ -64,12 +64,12 @@ class CommandAnnouncer:
 
     @property
     def max_start_seconds(self) -> float:
-        """The time for `before`, and for an `after` that still runs; see `kubevip.abc.SupportsSlowStart`."""
+        """The maximum time for a still running `after` plus `before`; see `kubevip.abc.SupportsSlowStart`."""
         return self._config.timeout * len(self._config.commands)
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Run the body; meanwhile finish the groups that were up before an upgrade, and did not come back."""
+        """Run `after`, in the background, for groups that were up before an upgrade and are not announced again."""
 
         async def finish_abandoned() -> None:
             await sleep(UPGRADE_SECONDS)
@@ -84,7 +84,7 @@ class CommandAnnouncer:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Pass on which groups are up, so that an upgrade runs no command; see `kubevip.abc.SupportsHandover`."""
+        """Tell the next process which groups are up, so an upgrade runs no command; see `SupportsHandover`."""
 
         def describe() -> Handover:
             if any(group.turn.locked() for group in self._groups.values()):
@@ -95,7 +95,7 @@ class CommandAnnouncer:
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
-        """Remember the address while the body runs, and clean up once after an earlier process."""
+        """Track the address while the context is open. Run `after` once, to clean up after an earlier process."""
         group = self._groups[vip.group]
         group.addresses.append(str(vip.address))
         try:
@@ -107,16 +107,16 @@ class CommandAnnouncer:
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
-        """Enter when `before` has succeeded; leave when `after` has ended, also when cancelled.
+        """Wait for `before` on entry, and for `after` on exit, even when cancelled.
 
-        :raises AnnounceError: when `before` has failed, or the tenure is over.
+        :raises AnnounceError: `before` failed, or this node is no longer the holder.
         """
         group = self._groups[vip.group]
         group.users += 1
         try:
             async with group.turn:
                 if group.outcome is None:
-                    async with self._limiter:  # the wait for it may outlast the tenure
+                    async with self._limiter:  # this node may lose the group while it waits here
                         if tenure.remaining_seconds <= 0:
                             raise AnnounceError(f"group {vip.group}: before: not run, as this node leads no more")
                         group.needs_after = True
@@ -130,7 +130,7 @@ class CommandAnnouncer:
                 await self._finish(vip.group)
 
     async def _finish(self, name: str) -> None:
-        """Run `after` if it is due, and no address of the group is left."""
+        """Run `after` if it is pending and all addresses of the group are withdrawn."""
         group = self._groups[name]
         if group.users:
             return
@@ -143,7 +143,7 @@ class CommandAnnouncer:
                 group.needs_after = False
 
     async def _run(self, key: str, group: str) -> str:
-        """Run the command of that key, if it is set; return why it failed, or ""."""
+        """Run the command `key` ("before" or "after") if it is configured. Return why it failed, or ""."""
         if (words := self._config.commands.get(key)) is None:
             return ""
         addresses = " ".join(sorted(self._groups[group].addresses))

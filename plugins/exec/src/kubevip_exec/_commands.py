@@ -33,25 +33,27 @@ if TYPE_CHECKING:
 
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher.py")))
 
-#: systemd-run(1). A program that the command leaves behind goes on, and a hook may run while the machine shuts down.
+#: systemd-run(1). These options let a command's background processes keep running, and let a hook run during system
+#: shutdown.
 _OUTSIDE = (
     *("systemd-run", "--quiet", "--pipe", "--wait", "--collect", "--description=A command of kubevip"),
     *(f"--property={it}" for it in ("KillMode=process", "DefaultDependencies=no", "LogLevelMax=warning")),
     *(sys.executable, "-I", "-m", "kubevip_exec._outside"),
 )
 _CAP_NET_RAW = 1 << 13
-#: How programs say that they lack a privilege.
+#: Error messages which suggest that a command lacks a privilege.
 _DENIALS = tuple(map(os.strerror, (errno.EACCES, errno.EPERM, errno.EROFS)))
 
-#: The output is read at this interval, one pipe's worth at most, so a command that floods it only slows itself down.
+#: The output is read at this interval, up to one pipe buffer at a time. A command that floods its output therefore
+#: slows down only itself.
 POLL_SECONDS = 0.02
 PIPE_BYTES = 65536
 
-#: So much of the end of the output is searched for the cause of a failure, and so much of its last line is shown.
+#: How much of the end of the output is searched for the cause of a failure, and how much of the last line is shown.
 KEPT_BYTES = 4096
 LINE_CHARACTERS = 200
 
-#: How long a killed command is waited for. A command that hangs in the kernel is left behind.
+#: How long to wait for a killed command to exit. A command that is stuck in the kernel is abandoned.
 KILL_SECONDS = 1.0
 
 
@@ -64,7 +66,7 @@ class CommandCheck:
         self._is_privileged = config.privileged
 
     async def probe(self, target: Target) -> CheckResult:
-        """Run the command; the core cancels it when its time is over."""
+        """Run the command. The core cancels this call when the check times out."""
         try:
             await run_command(self._words, self._environment, None, is_privileged=self._is_privileged)
         except CommandError as error:
@@ -73,23 +75,23 @@ class CommandCheck:
 
 
 def make_environment(host: Host, configured: Mapping[str, str], **facts: str) -> dict[str, str]:
-    """Return a command's whole environment; the fact `group` becomes KUBEVIP_GROUP."""
+    """Return a command's full environment. A keyword argument such as `group` becomes KUBEVIP_GROUP."""
     facts |= {"node": host.node_name, "instance": host.instance, "state_dir": str(host.state_dir)}
     described = {f"KUBEVIP_{name.upper()}": value.replace("\0", "") for name, value in facts.items()}
     return {"PATH": PATH, **configured, **described}
 
 
 def is_under_systemd() -> bool:
-    """Return whether this process is a service of systemd, and may ask it to start others (sd_booted(3))."""
+    """Return whether this process is a systemd service that may start other units (sd_booted(3))."""
     return "INVOCATION_ID" in os.environ and os.geteuid() == 0 and os.path.isdir("/run/systemd/system")
 
 
 async def run_command(
     words: Sequence[str], environment: Mapping[str, str], timeout_seconds: float | None, *, is_privileged: bool = False
 ) -> None:
-    """Run a command to its end. A timeout or a cancellation kills it together with its process group.
+    """Run a command to completion. A timeout or a cancellation kills its whole process group.
 
-    :raises CommandError: when it is refused, exits with a status other than 0, or takes too long.
+    :raises CommandError: the command cannot be started, exits with a non-zero status, or times out.
     """
     with move_on_after(timeout_seconds):
         if is_privileged and is_under_systemd():
@@ -112,7 +114,7 @@ async def run_command(
 
 
 def _plan_launch(words: Sequence[str], environment: Mapping[str, str], is_privileged: bool) -> list[str]:
-    """Return the launcher's arguments for a command. Reads the disk."""
+    """Return the launcher's command line for a command. Does blocking file I/O."""
     program = find_program(words, environment)
     kept = "all" if is_privileged else str(_CAP_NET_RAW if sends_pings(program, words) else 0)
     return [*_LAUNCHER, kept, program, *words]
@@ -120,7 +122,7 @@ def _plan_launch(words: Sequence[str], environment: Mapping[str, str], is_privil
 
 def _start_outside(words: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
     order = json.dumps([words, dict(environment)]).encode() + b"\n"
-    if len(order) > PIPE_BYTES:  # or the write could block
+    if len(order) > PIPE_BYTES:  # a larger write to the pipe could block
         raise CommandError(f"{words[0]} cannot be started: its words and variables have over {PIPE_BYTES:,} bytes")
     process = _start(words[0], _OUTSIDE, {"PATH": PATH}, subprocess.PIPE)
     assert process.stdin is not None
@@ -145,7 +147,7 @@ def _start(name: str, arguments: Sequence[str], environment: Mapping[str, str], 
 
 
 async def _wait(process: subprocess.Popen[bytes]) -> str:
-    """Return the end of the output when the process has ended, even if a child of it keeps the pipe open."""
+    """Wait for the process to exit, and return the tail of its output, even if a child keeps the pipe open."""
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
     output = b""
@@ -167,8 +169,8 @@ async def _clean_up(process: subprocess.Popen[bytes]) -> None:
     assert process.stdout is not None
     process.stdout.close()
     if process.stdin is not None:
-        process.stdin.close()  # this kills a command that runs outside
-    if process.returncode is None:  # not reaped, so the number of the group is still its own
+        process.stdin.close()  # this kills a command that runs in its own systemd unit
+    if process.returncode is None:  # not reaped yet, so the process group ID cannot have been reused
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         with move_on_after(KILL_SECONDS, shield=True):

@@ -1,4 +1,4 @@
-"""The keys of the check, the observer and the announcer `exec`. A command is a list of words, the program first."""
+"""Configuration of the check, observer and announcer `exec`. A command is an argument list, program first."""
 
 from __future__ import annotations
 

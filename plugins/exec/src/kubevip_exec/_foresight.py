@@ -1,4 +1,4 @@
-"""Says, for `kubevip check`, why a command will be refused or will fail, and which line to add."""
+"""Predicts, for `kubevip check`, why a command will be rejected or will fail, and suggests the fix."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 def find_problems(
     words: Sequence[str], config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook
 ) -> Iterator[tuple[Severity, str]]:
-    """Yield an error for an unsafe program, and warnings of a missing one and of missing privileges."""
+    """Yield an error for an unsafe program, and warnings for a missing program or missing privileges."""
     try:
         find_program(words, config.environment)
     except UnsafeProgramError as error:
         yield Severity.ERROR, str(error)
     except CommandError as error:
-        if not (config.privileged and is_under_systemd()):  # the daemon's sandbox may hide it, and will not matter
+        if not (config.privileged and is_under_systemd()):  # it may exist outside the sandbox, where it will run
             yield Severity.WARNING, str(error)
     unit = find_unit(outlook.instance, outlook.state_dir)
     if config.privileged:

@@ -1,4 +1,4 @@
-"""The observer `exec`: runs the commands for each change of a group."""
+"""The observer `exec`: runs the configured hooks for each state change of a group."""
 
 from __future__ import annotations
 
@@ -23,15 +23,17 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.exec")
 
-#: So many late commands of one observer go on at a time; then the next one waits.
+#: A command is late if it keeps running after its timeout (`whenLate: continue`). This is the maximum number of late
+#: commands per observer. At the limit, the next command waits.
 MOST_LATE = 64
 
-#: When the observer has closed, late commands are killed after this time. The keeper gives a whole stop 10 s.
+#: Late commands are killed this long after the observer closes. The keeper (the supervising parent process) allows 10 s
+#: for the whole shutdown.
 LAST_SECONDS = 3.0
 
 
 class Hooks:
-    """The commands of one observer."""
+    """Runs the hook commands of one observer."""
 
     def __init__(self, config: HookConfig, host: Host) -> None:
         self._config = config
@@ -39,11 +41,11 @@ class Hooks:
         self._late: TaskGroup | None = None
         self._room = Semaphore(MOST_LATE)
         self._running = set[CancelScope]()
-        self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script got
+        self._states: dict[str, str] = {}  # the last keepalived state that was reported for each group
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Let late commands go on while the body runs, and for `LAST_SECONDS` after it."""
+        """Let late commands keep running while the context is open, and for `LAST_SECONDS` afterwards."""
         async with create_task_group() as self._late:
             try:
                 yield
@@ -56,9 +58,9 @@ class Hooks:
         return bool(self._running)
 
     async def deliver(self, change: Change) -> None:
-        """Run the commands for `change`, the second one even if the first fails.
+        """Run all commands for `change`, even if an earlier command fails.
 
-        :raises DeliveryError: when any has failed.
+        :raises DeliveryError: at least one command failed.
         """
         environment = make_environment(
             self._host,
@@ -80,16 +82,16 @@ class Hooks:
             raise DeliveryError("; ".join(failures))
 
     async def _run(self, words: Words, environment: Mapping[str, str]) -> None:
-        """Run a command until it ends or is late.
+        """Run a command, and wait until it exits or its timeout passes.
 
-        :raises CommandError: when it fails by then; a later failure is only logged.
+        :raises CommandError: the command failed within that time. A later failure is only logged.
         """
         config = self._config
         if config.when_late == "kill" or self._late is None:
             return await run_command(words, environment, config.timeout, is_privileged=config.privileged)
         ended = Event()
         failures = list[CommandError]()
-        scope = CancelScope(shield=True)  # the command for a stop begins when all else is cancelled
+        scope = CancelScope(shield=True)  # the `stopped` hook starts when everything else is cancelled
 
         async def run_to_its_end() -> None:
             try:
@@ -137,9 +139,10 @@ class Hooks:
 
 
 def keepalived_state(change: Change) -> str | None:
-    """Return keepalived's word for the state after `change`; None on the way from MASTER to STOP, which has no step.
+    """Return keepalived's name for the state after `change`.
 
-    An unfit holder stays MASTER while it holds.
+    Return None for the `lost` event of a shutdown, because keepalived goes directly from MASTER to STOP. An unfit node
+    stays MASTER as long as it holds the group.
     """
     if change.event == "stopped":
         return "STOP"

@@ -1,9 +1,9 @@
-"""Gives up the privileges that it inherited from kubevip, then becomes a command.
+"""Drops the privileges that it inherited from kubevip, then executes a command.
 
-`_launcher.py KEPT PROGRAM WORD...`: KEPT is the mask of the capabilities to keep, or "all".
+Usage: `_launcher.py KEPT PROGRAM WORD...`. KEPT is the bit mask of the capabilities to keep, or "all".
 
-It runs in an interpreter of its own, because a process with threads cannot safely do this between fork and exec.
-The kernel has already reset real-time scheduling (SCHED_RESET_ON_FORK).
+The launcher is a separate Python process, because a multithreaded process cannot safely drop privileges between fork
+and exec. The kernel has already reset real-time scheduling (SCHED_RESET_ON_FORK).
 """
 
 import ctypes
@@ -17,7 +17,7 @@ _CAPABILITY_VERSION_3 = 0x20080522  # linux/capability.h
 
 
 def drop_capabilities(kept: int) -> None:
-    """Give up all capabilities for good, except those of the first 32 that the mask `kept` has.
+    """Permanently drop all capabilities except those in `kept`, a mask of the first 32 capabilities.
 
     Without no_new_privs, root would get its capabilities back at the next exec (capabilities(7)).
     """
@@ -36,14 +36,14 @@ def drop_capabilities(kept: int) -> None:
 
 
 def drop_priority() -> None:
-    """Give up the right to real time and to a better niceness."""
+    """Give up the permission to use real-time scheduling or to lower the nice value."""
     if sys.platform == "linux":
         for limit in (resource.RLIMIT_RTPRIO, resource.RLIMIT_NICE):
             resource.setrlimit(limit, (0, 0))
 
 
 def reset_signals() -> None:
-    """Restore the signals that kubevip and Python ignore or block: exec would keep them so."""
+    """Reset the signals that kubevip and Python ignore or block, because exec would preserve that state."""
     for number in signal.valid_signals():
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, signal.SIG_DFL)

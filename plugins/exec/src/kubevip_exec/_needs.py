@@ -1,7 +1,7 @@
-"""Reads a command, and the shell script that it names, for what it will need: files, privileges, raw sockets.
+"""Analyzes a command and its shell script to find the files, privileges and raw sockets that it needs.
 
-No reader of scripts can be complete. This one knows what ordinary checks and notify scripts do, so that `kubevip check`
-can say beforehand what will fail. Where it misses something, the failure names the same remedy.
+The analysis is a heuristic. It covers typical health checks and notify scripts, so that `kubevip check` can predict
+failures. If it misses a problem, the error at run time suggests the same fix.
 """
 
 from __future__ import annotations
@@ -24,22 +24,23 @@ if TYPE_CHECKING:
     from kubevip_netfilter.unit import Unit
 
 REMEDY = "add `privileged: true` to its section"
-SCRIPT_BYTES = 65536  # more of a script is not read
+SCRIPT_BYTES = 65536  # only this much of a script is read
 
 _SHELL = re.compile(r"(ba|da|a|k|z)?sh")
 _SHEBANG_OF_SHELL = re.compile(rf"#!.*\b{_SHELL.pattern}\b")
 _PING = re.compile(r"\b(ping[46]?|fping6?|arping)\b")
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)")
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?")
-#: Words that stand before a command.
+#: Shell words that can precede a command name.
 _KEYWORDS = ("if", "elif", "then", "else", "while", "until", "do", "!", "{")
 _PREFIXES = (*_KEYWORDS, "exec", "command", "env", "export", "nohup", "nice", "time", "timeout")
 _WRITERS = ("tee", "touch", "mkdir", "rm", "truncate")
-#: Programs that need capabilities. Each has the words of which one has to be among its arguments; none: always.
+#: Programs that need capabilities, each with the arguments that make it need them. An empty tuple means always.
 _PRIVILEGED: Mapping[str, Sequence[str]] = {
     **dict.fromkeys(("sudo", "su", "runuser", "chown", "mount", "umount", "modprobe", "drbdadm"), ()),
     **dict.fromkeys(("mail", "mailx", "sendmail", "mutt"), ()),  # the mail server changes its user
-    **dict.fromkeys(("nginx", "apachectl", "apache2ctl", "httpd"), ()),  # a test opens the logs of another user
+    # A configuration test opens another user's log files.
+    **dict.fromkeys(("nginx", "apachectl", "apache2ctl", "httpd"), ()),
     **dict.fromkeys(("iptables", "ip6tables", "nft", "ipset", "ipvsadm", "conntrack", "conntrackd", "wg-quick"), ()),
     **dict.fromkeys(("killall", "pkill"), ()),  # for the processes of other users
     "ip": ("add", "del", "delete", "replace", "change", "set", "flush"),
@@ -48,21 +49,21 @@ _PRIVILEGED: Mapping[str, Sequence[str]] = {
 
 
 class _Simple(NamedTuple):
-    """One command of a script: its words, and the files that its output is sent to."""
+    """A simple shell command: its arguments, and the files to which it redirects output."""
 
     words: Sequence[str]
     outputs: Sequence[str] = ()
 
 
 def sends_pings(program: str, words: Sequence[str]) -> bool:
-    """Return whether a command or its script names ping, which needs a raw socket. Reads the disk."""
+    """Return whether a command or its script mentions ping, which needs a raw socket. Reads files."""
     return any(_PING.search(text) for text in (*words, _read_script(find_script(program, words) or Path(program))))
 
 
 def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: Unit | None) -> Iterator[Obstacle]:
-    """Yield what keeps a command without privileges from working. Reads the disk.
+    """Yield the reasons why a command would fail without privileges. Reads files.
 
-    :param unit: the unit that the daemon runs under; None: there is none.
+    :param unit: the daemon's systemd unit, or None if it has none.
     """
     for simple in _list_commands(words, environment):
         name = Path(simple.words[0]).name if simple.words else ""
@@ -80,7 +81,7 @@ def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: U
 
 
 def _list_commands(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[_Simple]:
-    """Yield a command, and those of its shell script."""
+    """Yield the command itself, and then the commands in its shell script."""
     yield from _strip_prefixes([*words], [], dict(environment))
     program = shutil.which(words[0], path=environment.get("PATH", PATH)) or words[0]
     if not _SHELL.fullmatch(Path(program).name):
@@ -103,14 +104,14 @@ def _read_script(path: Path) -> str:
 
 
 def _parse(script: str, variables: dict[str, str]) -> Iterator[_Simple]:
-    """Yield the commands of a shell script, line by line, with the variables that it sets to plain text filled in."""
+    """Yield the commands of a shell script line by line, expanding variables that have literal values."""
     for line in script.replace("\\\n", " ").splitlines():
         lexer = shlex.shlex(line.replace("`", ";"), posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         words = list[str]()
         outputs = list[str]()
         before = ""
-        with suppress(ValueError):  # a quote that goes on in the next line
+        with suppress(ValueError):  # a quoted string that continues on the next line
             for token in (*lexer, ";"):
                 word = _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), token)
                 if token and not token.strip("();|&"):
@@ -123,7 +124,7 @@ def _parse(script: str, variables: dict[str, str]) -> Iterator[_Simple]:
 
 
 def _strip_prefixes(words: list[str], outputs: list[str], variables: dict[str, str]) -> Iterator[_Simple]:
-    """Yield a command without the keywords and assignments before it; note the assignments in `variables`."""
+    """Yield a command without its leading keywords and assignments. Record the assignments in `variables`."""
     while words and ((assigned := _ASSIGNMENT.fullmatch(words[0])) or words[0] in _PREFIXES or words[0][:1].isdigit()):
         if assigned:
             variables[assigned[1]] = assigned[2]

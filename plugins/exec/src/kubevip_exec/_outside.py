@@ -1,8 +1,8 @@
-"""Runs one privileged command outside the daemon's sandbox: systemd starts this module as a unit of its own.
+"""Runs one privileged command outside the daemon's sandbox. systemd starts this module as a separate unit.
 
-The daemon writes the command to standard input, as one line of JSON, so that no argument or variable shows in
-`systemctl status`. It keeps the pipe open. When the pipe closes, the daemon has given up or has died, and the command
-is killed.
+The daemon writes the command to standard input as one line of JSON, which keeps arguments and variables out of
+`systemctl status`. The daemon then keeps the pipe open. A closed pipe means that the daemon has cancelled the command
+or has died, so this module kills the command.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _POLL_SECONDS = 0.02
 
 
 def main() -> int:
-    """Run the command; return its exit status, or 128 and the number of the signal that ended it."""
+    """Run the command. Return its exit status, or 128 plus the number of the signal that killed it."""
     words, environment = json.loads(sys.stdin.readline())
     try:
-        program = find_program(words, environment)  # here, where no folder is hidden
+        program = find_program(words, environment)  # resolve it here, where the sandbox hides no directory
         command = subprocess.Popen(
             words, executable=program, env=environment, cwd="/", stdin=subprocess.DEVNULL, start_new_session=True
         )

@@ -1,4 +1,4 @@
-"""Finds the program of a command, and refuses it if another user could change it."""
+"""Resolves a command's program, and rejects the program if another user could modify it."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from kubevip.errors import KubevipError
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-#: The search path of commands, as systemd has it.
+#: The search path for commands, the same as systemd's default.
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-#: These programs run the script that their first argument names, so that file is examined as well.
+#: Interpreters, which run the script in their first argument. The script's permissions are checked as well.
 _INTERPRETER = re.compile(r"(ba|da|a|k|z)?sh|(python|perl|ruby)[\d.]*")
 
 
@@ -30,9 +30,10 @@ class UnsafeProgramError(CommandError):
 
 
 def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:
-    """Return the path of a command's program. Reads the disk, so it may block.
+    """Return the path of a command's program. Does blocking file I/O.
 
-    :raises CommandError: when there is none, or (`UnsafeProgramError`) another user could change it.
+    :raises CommandError: the program is missing or not executable.
+    :raises UnsafeProgramError: another user could modify the program.
     """
     try:
         if (program := shutil.which(words[0], path=environment.get("PATH", PATH))) is None:
@@ -48,7 +49,7 @@ def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:
 
 
 def find_script(program: str, words: Sequence[str]) -> Path | None:
-    """Return the file that a command gives its interpreter to run; None if it has none."""
+    """Return the script file if the command runs an interpreter on one, else None."""
     path = Path("/", next((word for word in words[1:] if not word.startswith("-")), ""))
     return path if _INTERPRETER.fullmatch(Path(program).name) and "-c" not in words and os.path.isfile(path) else None
 
@@ -58,7 +59,7 @@ def _refuse_writable(file: Path) -> None:
         status = path.lstat()
         if status.st_uid not in (0, os.geteuid()):
             raise UnsafeProgramError(f"{file} is refused: user {status.st_uid} owns {path}; run: chown -h root {path}")
-        # In a sticky folder such as /tmp only the owner of an entry can replace it. The mode of a link means nothing.
+        # In a sticky directory such as /tmp, only an entry's owner can replace it. A symlink's mode is irrelevant.
         if path.is_symlink() or (path.is_dir() and status.st_mode & stat.S_ISVTX):
             continue
         if status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0):
@@ -66,7 +67,7 @@ def _refuse_writable(file: Path) -> None:
 
 
 def _steps_to(file: Path) -> Iterator[Path]:
-    """Yield every folder, link and file that the kernel passes on its way to `file`, which exists."""
+    """Yield every directory, symlink and file that the kernel visits to resolve `file`, which must exist."""
     for path in (*reversed(file.parents), file):
         yield path
         if path.is_symlink():

@@ -25,7 +25,7 @@ async def open_check(config: CheckConfig, host: Host) -> AsyncGenerator[Check]:
 
 @asynccontextmanager
 async def open_hooks(config: HookConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Run the commands for each change of a group, until left."""
+    """Open the observer, which runs the hooks for each state change of a group."""
     from kubevip_exec._hooks import Hooks
     from kubevip_observing.changes import GroupChanges
 
@@ -46,7 +46,7 @@ async def open_announcer(config: AnnouncerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook) -> Description:
-    """Name the programs, without their arguments, which may be secret; and say which of them will not work."""
+    """List the programs, and predict which will fail. Arguments are omitted, because they may be secret."""
     from kubevip_exec._foresight import find_problems
 
     problems = [
