@@ -1,1 +1,1 @@
-"""Shared parts of observers that answer over HTTP: a small server, where it listens, and a reader of the status."""
+"""Shared code for observers and checks: a small HTTP server and client, and tracking of group changes."""

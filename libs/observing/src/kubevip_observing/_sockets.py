@@ -1,6 +1,6 @@
-"""Sockets that read only when they are asked to.
+"""Sockets that read only on demand, so that a client cannot fill this process's memory.
 
-anyio's accepted streams do not: on asyncio they buffer all that a client sends, even while no task receives it.
+On asyncio, anyio's accepted streams buffer everything that a client sends, even while no task is receiving.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from anyio import EndOfStream, sleep, wait_readable, wait_writable
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-#: The pause after an accept that failed for want of descriptors or memory.
+#: The delay after `accept` fails because file descriptors or memory have run out.
 EXHAUSTED_SECONDS = 0.25
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Return a listening socket; "::" takes IPv4 as well.
+    """Return a listening socket. A socket on "::" also accepts IPv4.
 
     :raises OSError: when the port is taken, or this machine does not have the address.
     """
@@ -42,16 +42,16 @@ async def accept(listener: socket.socket) -> Connection:
 
 
 class Connection:
-    """One client's connection. Every failure of it is a `ConnectionError`."""
+    """A client connection. All socket errors are raised as `ConnectionError`."""
 
     def __init__(self, accepted: socket.socket) -> None:
         accepted.setblocking(False)
         self._socket = accepted
 
     async def receive(self, most_bytes: int) -> bytes:
-        """Return the next bytes.
+        """Receive up to `most_bytes`.
 
-        :raises EndOfStream: when the client sends no more.
+        :raises EndOfStream: the client has closed its side of the connection.
         """
         while True:
             await wait_readable(self._socket)
@@ -61,7 +61,7 @@ class Connection:
                 raise EndOfStream
 
     async def send(self, data: bytes) -> None:
-        """Return when the kernel has taken all of `data`."""
+        """Send `data`, and return when the kernel has accepted all of it."""
         rest = memoryview(data)
         while rest:
             await wait_writable(self._socket)
@@ -69,7 +69,7 @@ class Connection:
                 rest = rest[self._socket.send(rest) :]
 
     def send_eof(self) -> None:
-        """Signal the end of the answer to the client."""
+        """Shut down the sending side, to mark the end of the response."""
         with _tried():
             self._socket.shutdown(socket.SHUT_WR)
 
@@ -80,7 +80,7 @@ class Connection:
 
 @contextmanager
 def _tried() -> Generator[None]:
-    """Ignore that a call would block, and raise any other failure as a `ConnectionError`."""
+    """Suppress `BlockingIOError`, and convert any other `OSError` into a `ConnectionError`."""
     try:
         yield
     except BlockingIOError:

@@ -1,7 +1,8 @@
 """Notifies an observer, in order, when this node gains or loses a group, or becomes unfit or fit for it.
 
-Events only prompt a look at the status; the changes are the difference from the last look. So an observer that opens
-late misses no state, and each change comes with all facts of its group.
+An event only triggers a read of the node's status. The changes are computed by comparing that status with the previous
+one. An observer that starts late therefore still sees the current state, and each change carries the full state of its
+group.
 """
 
 from __future__ import annotations
@@ -24,32 +25,39 @@ if TYPE_CHECKING:
 
     import kubevip
 
-#: "started": first seen, and not held here. "stopped": the node stops, or the group has left the configuration.
+#: "started": the group is seen for the first time, and this node is not its holder. "stopped": the node is shutting
+#: down, or the group was removed from the configuration.
 EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 
 _PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
 
-#: The pause before a look, in which a takeover ends; and the longest time before the first look.
+#: The delay before a status read, which lets a failover finish, and the maximum delay before the first read.
 SETTLE_SECONDS = 0.02
 FIRST_POLL_SECONDS = 1.0
 
-#: A look at thousands of groups is long work. The rest after it is so many times as long, to leave time for takeovers.
+#: Reading the status of thousands of groups is slow. To leave CPU time for failovers, each read is followed by a pause
+#: of this multiple of its duration.
 REST_FACTOR = 5.0
 LONGEST_REST_SECONDS = 10.0
 
-#: How long the remaining changes may take when the observer closes. The keeper gives a whole stop 10 s.
+#: How long the observer may take to deliver the remaining changes when it closes. The keeper (the supervising parent
+#: process) allows 10 s for the whole shutdown.
 CLOSE_SECONDS = 5.0
 
-#: After an upgrade, how long a group may take to be held again before it counts as lost.
+#: After an upgrade, how long a group may be without a holder before it is reported as lost.
 UPGRADE_SECONDS = 45.0
 
-#: So many changes wait for delivery at most; then the oldest are dropped.
+#: The maximum length of the delivery queue. When the queue is full, the oldest changes are dropped.
 MOST_WAITING = 10_000
 
 
 @frozen(kw_only=True)
 class GroupState:
-    """A group as this node sees it. `holder` is "" if none is known; `reason` says why the node holds, or is unfit."""
+    """A group's state as this node sees it.
+
+    `holder` is "" if the holder is unknown. `reason` says why this node holds the group, or why it is unfit.
+    `is_standing` is true while this node is a candidate.
+    """
 
     addresses: tuple[str, ...] = ()
     is_held: bool = False
@@ -58,7 +66,7 @@ class GroupState:
     reason: str = ""
     is_standing: bool = True
     priority: int | None = None
-    """The node's priority, under an election that has routers with priorities."""
+    """The node's priority, if the election uses router priorities as VRRP does."""
 
 
 @frozen(kw_only=True)
@@ -76,7 +84,7 @@ class DeliveryError(KubevipError):
 
 
 def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
-    """Return the state of each group that has addresses, and that this node may hold, from the JSON status."""
+    """Extract from the JSON status the state of each group that has addresses and that this node may hold."""
     status = read_status(answer)
     vips: defaultdict[str, list[VipRow]] = defaultdict(list)
     for vip in status.vips:
@@ -89,7 +97,8 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
         group = groups.get(name) or GroupRow()
         if group.is_witness:
             continue
-        # When the leadership has ended the addresses are silent, although thousands take seconds to leave the status.
+        # The addresses stop answering as soon as the leadership ends, but with thousands of addresses the status lists
+        # them as held for some seconds longer.
         held = next((vip for vip in own if vip.is_held and group.is_leading), None)
         other_holder = None if group.leader == status.node else group.leader
         states[name] = GroupState(
@@ -116,10 +125,10 @@ def compare(before: GroupState | None, now: GroupState) -> Iterator[tuple[EventN
 
 
 class GroupChanges:
-    """An observer that awaits `deliver(change)` for one change after the other; `deliver` raises `DeliveryError`.
+    """An observer that awaits `deliver(change)` for one change at a time. `deliver` may raise `DeliveryError`.
 
-    :param groups: the groups of interest; empty: all.
-    :param is_busy: whether work of an earlier delivery goes on, which an upgrade would cut.
+    :param groups: the groups to report. Empty means all groups.
+    :param is_busy: returns whether an earlier delivery still has work running that an upgrade would interrupt.
     """
 
     def __init__(
@@ -138,7 +147,7 @@ class GroupChanges:
         self._logger = logging.getLogger(f"kubevip.{name}")
         before: Mapping[str, object] = host.handed_over.state if host.handed_over is not None else {}
         self._known = {name: _restore(part(before, name)) for name in before}
-        self._resuming = set(self._known)  # groups that the version before knew, and this one has yet to pick up
+        self._resuming = set(self._known)  # groups from before the upgrade that have not resumed yet
         self._resume_by = current_time() + UPGRADE_SECONDS
         self._waiting: deque[Change] = deque(maxlen=MOST_WAITING)
         self._is_prompted = Event()
@@ -147,17 +156,17 @@ class GroupChanges:
         self._problem = ""
 
     def notify(self, event: kubevip.Event) -> None:
-        """Look at the status soon, if `event` may have changed a group."""
+        """Schedule a status read if `event` may have changed a group."""
         if event.name in _PROMPTS:
             self._is_prompted.set()
 
     def status(self) -> Mapping[str, object]:
-        """Return how many changes wait, and why the last delivery failed."""
+        """Return the number of queued changes, and the error of the last delivery if it failed."""
         return {"waiting": len(self._waiting), "problems": [self._problem] if self._problem else []}
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Pass on the delivered states, so that an upgrade repeats none; see `kubevip.abc.SupportsHandover`."""
+        """Pass the delivered states to the next process, so an upgrade repeats no event; see `SupportsHandover`."""
 
         def describe() -> Handover:
             if self._waiting or self._is_delivering or self._is_busy():
@@ -168,7 +177,7 @@ class GroupChanges:
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Deliver changes while the body runs, and the last ones for up to `CLOSE_SECONDS` after it."""
+        """Deliver changes while the context is open. On exit, drain the queue for up to `CLOSE_SECONDS`."""
         delivering = CancelScope(shield=True)
         async with create_task_group() as tg:
             tg.start_soon(self._keep_delivering, delivering)
@@ -212,7 +221,7 @@ class GroupChanges:
             if now is not None and now.is_standing:
                 now = self._known[group] = evolve(now, priority=now.priority or (before or now).priority)
                 self._add(group, compare(before, now))
-            elif before is not None and (now is None or is_last):  # else its candidacy is only being restarted
+            elif before is not None and (now is None or is_last):  # otherwise the candidacy is only restarting
                 gone = evolve(self._known.pop(group), is_held=False, holder="", reason="", is_standing=False)
                 self._add(group, (*compare(before, gone), ("stopped", gone)))
 

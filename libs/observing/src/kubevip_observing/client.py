@@ -1,4 +1,4 @@
-"""Sends one GET request over a stream, and reads a bounded answer."""
+"""A minimal HTTP client: sends one GET request over a stream, and reads a response of limited size."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ _READ_BYTES = 65536
 
 @frozen(kw_only=True)
 class Reply:
-    """The answer to a request, as far as it was read."""
+    """An HTTP response, which may be incomplete."""
 
     status: int | None
-    """None if the server sent no valid head."""
+    """The status code, or None if the server sent no valid status line and headers."""
     body: bytes
     is_whole: bool
     """Whether the body was read to its end."""
     is_cut: bool
     """Whether the server closed the connection too early."""
     beginning: bytes
-    """The first bytes, which tell what else the server speaks."""
+    """The first bytes received. They help to identify a server that speaks another protocol."""
 
 
 async def get(
@@ -41,9 +41,9 @@ async def get(
     most_bytes: int,
     wants_body: Callable[[int], bool],
 ) -> Reply:
-    """Send a request that ends the connection, and read at most `most_bytes` of the answer. The caller bounds the time.
+    """Send a GET request with `Connection: close`, and read up to `most_bytes`. The caller sets the timeout.
 
-    :param wants_body: says for a status whether to read on after the head.
+    :param wants_body: gets the status code, and returns whether to read the body.
     :raises ValueError: when the path or a header has characters that HTTP does not allow.
     """
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=most_bytes)
@@ -52,7 +52,8 @@ async def get(
             method="GET", target=path, headers=[*headers, ("User-Agent", "kubevip"), ("Connection", "close")]
         )
     except h11.LocalProtocolError:
-        raise ValueError("the request has characters that HTTP does not allow") from None  # its text may show a token
+        # H11's error may contain a token.
+        raise ValueError("the request has characters that HTTP does not allow") from None
     await stream.send(http.send(request))
     status = None
     pieces = list[bytes]()

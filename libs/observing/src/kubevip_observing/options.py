@@ -1,4 +1,4 @@
-"""An observer's key `listen`: "127.0.0.1:2112" or "[::1]:2112"."""
+"""Parses an observer's configuration key `listen`, such as "127.0.0.1:2112" or "[::1]:2112"."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from kubevip import Port, Socket
 
 
 def split(listen: str) -> tuple[IPv4Address | IPv6Address, int]:
-    """Return address and port.
+    """Split `listen` into its address and port.
 
-    :raises ValueError: when the text is no address with a port.
+    :raises ValueError: `listen` is not an IP address with a port.
     """
     host, _, port = listen.rpartition(":")
     is_in_brackets = host.startswith("[") and host.endswith("]")
@@ -28,11 +28,11 @@ def split(listen: str) -> tuple[IPv4Address | IPv6Address, int]:
 
 
 def check_listen(_: object, __: object, listen: str) -> None:
-    """Refuse a text that `split` refuses: a validator of attrs."""
+    """Validate `listen`. This is an attrs validator."""
     split(listen)
 
 
 def socket_of(listen: str) -> Socket:
-    """Return the socket, for `Provider.sockets`."""
+    """Return the socket that `listen` describes, for `Provider.sockets`."""
     address, port = split(listen)
     return Socket(address=None if address.is_unspecified else address, port=Port(port))

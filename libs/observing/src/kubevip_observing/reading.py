@@ -1,4 +1,4 @@
-"""The readers of the JSON status under the names that observers know; they live in `kubevip.status`."""
+"""Re-exports the JSON status helpers of `kubevip.status`, for observers that import them from here."""
 
 from kubevip.status import items, number, part, rows, text
 

@@ -1,4 +1,4 @@
-"""A small HTTP server: one request for each connection, and bounds on each client's time and bytes."""
+"""A small HTTP server. It serves one request per connection, with time and size limits for each client."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ if TYPE_CHECKING:
     from kubevip_observing._sockets import Connection
 
 OK = 200
-HEAD_LIMIT = 8192  # bytes of a request's line and headers
-BODY_LIMIT = 8192  # bytes of a form's body
-REQUEST_SECONDS = 5.0  # a client may take so long to send them,
-ANSWER_SECONDS = 10.0  # and so long until it has read the answer
-MOST_REQUESTS = 8  # are worked on at a time; more are turned away
-MOST_AWAITED = 32  # clients that are waited for; one more takes the place of the slowest
-PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is still sending
-# so many pieces of this size are read meanwhile, and dropped
+HEAD_LIMIT = 8192  # maximum bytes of the request line and headers
+BODY_LIMIT = 8192  # maximum bytes of a request body
+REQUEST_SECONDS = 5.0  # timeout for receiving a request
+ANSWER_SECONDS = 10.0  # timeout for sending a response
+MOST_REQUESTS = 8  # maximum requests handled concurrently; further requests get status 503
+MOST_AWAITED = 32  # maximum clients to wait for; a new client evicts the slowest
+PARTING_SECONDS = 1.0  # how long a rejected client may keep sending before the connection closes
+# During that time the server reads and discards up to this many chunks of this size.
 PARTING_READS = 256
 PARTING_BYTES = 65536
 
 
 @frozen(kw_only=True)
 class Request:
-    """A client's request. `headers` have lower-case names; one that is sent twice is joined by ", "."""
+    """An HTTP request. Header names are lower case, and the values of a repeated header are joined by ", "."""
 
     method: str = "GET"
     path: str = "/"
@@ -52,7 +52,7 @@ class Request:
 
 @frozen(kw_only=True)
 class Answer:
-    """The answer to a client; `headers` are sent besides those of the type and the length."""
+    """An HTTP response. `headers` are sent in addition to Content-Type and Content-Length."""
 
     status: int = OK
     body: bytes = b"ok\n"
@@ -61,7 +61,7 @@ class Answer:
 
 
 class ServingError(KubevipError):
-    """An observer cannot listen."""
+    """An observer cannot listen on its address and port."""
 
 
 @asynccontextmanager
@@ -73,10 +73,10 @@ async def serving(
     name: str,
     methods: Collection[str] = ("GET",),
 ) -> AsyncGenerator[None]:
-    """Answer requests while the body runs.
+    """Serve HTTP requests while the context is open.
 
-    :param answer: is awaited with each request that is one of `methods` and within the bounds.
-    :param name: that of the observer, for errors and the log.
+    :param answer: the handler. It gets each request that uses one of `methods` and is within the limits.
+    :param name: the observer's name, for error messages and the log.
     :raises ServingError: when the port is taken, or this machine does not have the address.
     """
     try:
@@ -99,7 +99,7 @@ async def serving(
 
 
 async def examine_port(host: str, port: int) -> Finding:
-    """Try, for `kubevip doctor`, whether an observer could listen there."""
+    """Check, for `kubevip doctor`, whether an observer could listen on this address and port."""
     try:
         with listen(host, port):
             return Finding(fact=f"{host} port {port} is free")
@@ -124,7 +124,7 @@ class _Clients:
         self._methods = methods
         self._logger = logger
         self._requests = 0
-        self._awaited: dict[CancelScope, None] = {}  # the one that is waited for the longest comes first
+        self._awaited: dict[CancelScope, None] = {}  # clients being waited for, oldest first
 
     async def serve(self, stream: Connection) -> None:
         """Answer one request, and close the connection."""
@@ -145,7 +145,7 @@ class _Clients:
 
     @contextmanager
     def _waiting_for(self, client: CancelScope) -> Generator[None]:
-        """Make room for a client, so that slow ones keep out neither a probe nor a scrape."""
+        """Track a wait for a client. At the limit, evict the oldest, so slow clients cannot block probes."""
         if len(self._awaited) >= MOST_AWAITED:
             slowest = next(iter(self._awaited))
             del self._awaited[slowest]
@@ -174,14 +174,14 @@ class _Clients:
             self._requests -= 1
 
     async def _read_request(self, connection: h11.Connection, stream: Connection) -> Request | Answer:
-        """Return the request, or why it is refused."""
+        """Return the request, or the error response that rejects it."""
         head: h11.Request | None = None
         body = b""
         while True:
             event = connection.next_event()
             if isinstance(event, h11.Request):
                 if event.method.decode("ascii") not in self._methods:
-                    return Answer(status=405, body=b"")  # an answer to HEAD has none
+                    return Answer(status=405, body=b"")  # no body, because the method may be HEAD
                 head = event
             elif isinstance(event, h11.Data):
                 body += event.data
@@ -209,7 +209,7 @@ class _Clients:
 def _request(head: h11.Request, body: bytes) -> Request:
     headers: dict[str, str] = {}
     for name, value in head.headers:
-        # Parts of `Accept` go into the answer's header, which is ASCII.
+        # Decode as ASCII, because parts of `Accept` are copied into a response header.
         key = name.decode("ascii")
         text = value.decode("ascii", "replace")
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
@@ -218,7 +218,7 @@ def _request(head: h11.Request, body: bytes) -> Request:
 
 
 async def _read_to_the_end(stream: Connection) -> None:
-    """Let a client that is still sending read why it is turned away: a close would reset the connection."""
+    """Discard the rest of a rejected request. Closing with unread data would reset the connection."""
     with move_on_after(PARTING_SECONDS):
         for _ in range(PARTING_READS):
             await stream.receive(PARTING_BYTES)
