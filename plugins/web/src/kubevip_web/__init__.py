@@ -1,1 +1,1 @@
-"""A page that shows a running kubevip to people: the holder of each address, members, load balancers, takeovers."""
+"""A status page for a running kubevip: the holder of each address, members, load balancers and failovers."""

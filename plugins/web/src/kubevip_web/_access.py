@@ -1,7 +1,7 @@
-"""Admits clients that have the token, or a cookie for it; without a token, only clients on this machine.
+"""Authenticates clients by the token or a session cookie. Without a token, only local clients have access.
 
-A cookie says until when it is good, and is signed with the token: so all nodes that have the same token accept it, as
-does a node that was restarted, and a new token ends it. It reveals nothing about a random token.
+A cookie contains its expiry time, signed with the token. Every node with the same token therefore accepts the cookie,
+even after a restart, and changing the token invalidates it. The cookie reveals nothing about a random token.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ SHORTEST_TOKEN = 16
 
 
 def is_token(given: str, token: str) -> bool:
-    """Compare in constant time."""
+    """Return whether `given` equals the token, comparing in constant time."""
     return hmac.compare_digest(given.encode(errors="replace"), token.encode())
 
 
 def cookie(token: str, now: float, *, is_encrypted: bool = False) -> str:
-    """Return the header `Set-Cookie` that lets a browser in from `now` on, a wall-clock time.
+    """Return the `Set-Cookie` value for a session that starts at `now`, a wall-clock time.
 
-    :param is_encrypted: whether the browser speaks TLS; it never sends the cookie without it then.
+    :param is_encrypted: whether the browser uses TLS. If true, the cookie gets the attribute `Secure`.
     """
     until = str(int(now) + SESSION_SECONDS)
     return _cookie(f"{until}.{_signature(until, token)}", SESSION_SECONDS) + ("; Secure" if is_encrypted else "")
 
 
 def no_cookie() -> str:
-    """Return the header `Set-Cookie` that makes a browser forget the cookie."""
+    """Return the `Set-Cookie` value that deletes the session cookie."""
     return _cookie("", 0)
 
 
 def is_signed_in(headers: Mapping[str, str], token: str, now: float) -> bool:
-    """Return whether a request has a good cookie, or the token itself as `Authorization: Bearer`."""
+    """Return whether a request has a valid session cookie, or the token in `Authorization: Bearer`."""
     scheme, _, given = headers.get("authorization", "").partition(" ")
     if scheme.lower() == "bearer":
         return is_token(given.strip(), token)
@@ -49,9 +49,10 @@ def is_signed_in(headers: Mapping[str, str], token: str, now: float) -> bool:
 
 
 def is_of_this_machine(host: str) -> bool:
-    """Return whether a header `Host` names an address or localhost.
+    """Return whether the `Host` header is an IP address or localhost.
 
-    A foreign site can point its name at 127.0.0.1 (DNS rebinding), and its scripts could then read this page.
+    This prevents DNS rebinding, in which another site points its name at 127.0.0.1 so that its scripts can read this
+    page.
     """
     name = host.rpartition(":")[0] if ":" in host.rpartition("]")[2] else host
     try:

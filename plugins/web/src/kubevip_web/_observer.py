@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip_web._config import WebConfig
 
 SAMPLE_SECONDS = 15.0
-SHARE = 0.005  # of the time, at most, goes into samples: with thousands of addresses they are rarer
+SHARE = 0.005  # the maximum fraction of time spent on sampling, which slows it down for thousands of addresses
 
 
 class WebError(KubevipError):
@@ -33,10 +33,10 @@ class WebError(KubevipError):
 
 @asynccontextmanager
 async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Serve the page while the body runs.
+    """Serve the page while the context is open.
 
-    :raises WebError: when there is no good token.
-    :raises ServingError: when it cannot listen.
+    :raises WebError: the token is unreadable or too short.
+    :raises ServingError: the server cannot listen.
     """
     token = partial(read_token, config.token_file)
     await to_thread.run_sync(token)
@@ -53,9 +53,9 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
 
 
 def read_token(path: Path | None) -> str | None:
-    """Return the token that a file has in its first line; None without a file.
+    """Return the token in the first line of a file, or None if `path` is None.
 
-    :raises WebError: when it cannot be read, or is easy to guess. The message does not contain it.
+    :raises WebError: the file is unreadable, or the token is too short. The message never contains the token.
     """
     if path is None:
         return None
@@ -72,18 +72,18 @@ def read_token(path: Path | None) -> str | None:
 
 
 class _HistoryObserver:
-    """The observer."""
+    """The observer that records the core's events in the history."""
 
     def __init__(self, history: History) -> None:
         self._history = history
 
     def notify(self, event: Event) -> None:
-        """Remember `event`."""
+        """Record `event`."""
         self._history.notify(event, time())
 
 
 async def _keep_sampling(site: Site, history: History) -> None:
-    """Sample the connections from time to time, until cancelled."""
+    """Sample the number of open connections periodically, until cancelled."""
     while True:
         began = current_time()
         look = await site.read_node()

@@ -1,4 +1,4 @@
-"""Asks the pages of the other members for their reports."""
+"""Fetches the reports of the other members from their status pages."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
 
     from kubevip.status import Status
 
-TIMEOUT_SECONDS = 1.0  # a page waits so long for the others
-REST_SECONDS = 10.0  # before a peer that did not answer is asked again
+TIMEOUT_SECONDS = 1.0  # the timeout for fetching a report
+REST_SECONDS = 10.0  # the delay before retrying a peer that failed
 MOST_PEERS = 64
 
 
 class Peers:
-    """The other members, whose pages have the same port and the same token as this one.
+    """A client for the other members' status pages, which must use the same port and token as this node.
 
-    :param port: 0 if the pages listen on loopback, so that no peer can be asked.
+    :param port: 0 if the pages listen on loopback, which makes the peers unreachable.
     """
 
     def __init__(self, port: int) -> None:
@@ -41,7 +41,7 @@ class Peers:
         self._thread = CapacityLimiter(1)
 
     def pages(self, status: Status) -> dict[str, str]:
-        """Return the addresses of the peers' pages, by the names of the nodes."""
+        """Return the URL of each peer's page, by node name."""
         return {name: f"http://{host}:{self._port}/" for name, host in self._hosts(status).items()}
 
     async def ask(self, status: Status, cookie: str) -> Sequence[Report]:
@@ -66,7 +66,7 @@ class Peers:
         return [found[name] for name in sorted(found)]
 
     def _hosts(self, status: Status) -> dict[str, str]:
-        """Return the peers' IP addresses by name. An endpoint of etcd is no node, and has none."""
+        """Return the peers' IP addresses by node name. etcd endpoints are skipped, because they are not nodes."""
         found: dict[str, str] = {}
         for election in status.elections if self._port else ():
             for member in election.members:
@@ -81,9 +81,9 @@ class Peers:
 
 
 async def _get(host: str, port: int, path: str, cookie: str) -> bytes:
-    """Return the body of a page's answer with status 200; at most `MOST_BYTES`.
+    """Fetch `path` from a peer, and return the response body.
 
-    :raises ValueError: when the status is another, or the body is longer or cut.
+    :raises ValueError: the status is not 200, or the body is truncated or exceeds `MOST_BYTES`.
     """
     headers = [("Host", f"{host}:{port}"), ("Cookie", cookie)]
     async with await connect_tcp(host.strip("[]"), port) as stream:

@@ -1,4 +1,4 @@
-"""Answers requests: the page, its assets, and the form that asks for the token."""
+"""The HTTP request handler: serves the page, its assets and the sign-in form."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.web")
 
-FRESH_SECONDS = 1.0  # however many people look, the status is worked out no more often,
-SHARE = 0.2  # nor for more than this part of the time, where there are thousands of addresses
-WRONG_TOKEN_SECONDS = 1.0  # that a wrong guess takes
+FRESH_SECONDS = 1.0  # the minimum time for which the status is cached
+SHARE = 0.2  # the maximum fraction of time spent computing the status, which matters with thousands of addresses
+WRONG_TOKEN_SECONDS = 1.0  # the delay of the response to a wrong token
 PAUSE_SECONDS = 0.001
 MOST_FIELDS = 10
 YEAR_SECONDS = 365 * 86400
@@ -54,7 +54,7 @@ TYPES = {"css": "text/css; charset=utf-8", "js": "text/javascript; charset=utf-8
 
 @frozen(kw_only=True, eq=False)
 class Look:
-    """One look at the node: its status and its history at that moment. It is fresh `until` that time."""
+    """A cached snapshot of the node's status and history. It expires at `until`."""
 
     until: float
     status: Status
@@ -63,11 +63,11 @@ class Look:
 
 
 class Site:
-    """The whole site of one node.
+    """The web application of one node.
 
     :param status: returns the JSON status.
-    :param token: returns the token that people sign in with, None if nobody needs one; called in a thread.
-    :param port: where other nodes have their page too, 0 if none can be reached.
+    :param token: returns the sign-in token, or None if sign-in is disabled. It is called in a worker thread.
+    :param port: the port of the other nodes' pages, or 0 if they are unreachable.
     """
 
     def __init__(
@@ -87,9 +87,9 @@ class Site:
         self._looked_around: tuple[Look | None, Sequence[Report]] = None, ()
         self._looking = Lock()
         self._looking_around = Lock()
-        self._thread = CapacityLimiter(1)  # however many clients there are, one thread works for them
+        self._thread = CapacityLimiter(1)  # all clients share one worker thread
         self._files = {it.name: it.read_bytes() for it in files("kubevip_web").joinpath("_assets").iterdir()}
-        #: An address for each content, so that a browser may keep it.
+        #: Each asset's URL contains a hash of its content, so that browsers can cache the asset indefinitely.
         self._assets = {name: f"/{name}?{sha256(data).hexdigest()[:12]}" for name, data in self._files.items()}
 
     async def answer(self, request: Request) -> Answer:
@@ -128,7 +128,7 @@ class Site:
                 return self._render_message(404, "There is no such page", f"{request.path[:100]} is none of this site.")
 
     async def read_node(self) -> Look:
-        """Return the node's status and history, at most a moment old."""
+        """Return the node's status and history, from the cache if it is still fresh."""
         async with self._looking:
             if self._look is None or current_time() > self._look.until:
                 began = current_time()
@@ -164,7 +164,7 @@ class Site:
     def _render(
         self, look: Look, others: Sequence[Report], row_filter: Filter, *, can_leave: bool, is_packed: bool
     ) -> bytes:
-        """Make the page, in a thread, with pauses: a long turn would cost the process its real-time priority."""
+        """Render the page in a thread, with pauses: a long CPU burst would cost the process its real-time priority."""
         seen = overview(look.status, look.own, others, look.past.led, look.past.takeovers, row_filter)
         pages = self._peers.pages(look.status)
         pieces = list[bytes]()
@@ -176,7 +176,7 @@ class Site:
 
     async def _sign_in(self, request: Request, token: str) -> Answer:
         if access.is_token(_fields(request.body.decode(errors="replace")).get("token", "").strip(), token):
-            is_encrypted = request.header("x-forwarded-proto") == "https"  # by a load balancer in front of the page
+            is_encrypted = request.header("x-forwarded-proto") == "https"  # TLS ends at a reverse proxy
             return _to_the_page(("Set-Cookie", access.cookie(token, time(), is_encrypted=is_encrypted)))
         logger.warning("somebody tried to sign in with a wrong token")
         await anyio_sleep(WRONG_TOKEN_SECONDS)
@@ -187,10 +187,10 @@ class Site:
         return _html(401 if problem else OK, body, *((("WWW-Authenticate", "Bearer"),) if problem else ()))
 
     def _send_to_sign_in(self) -> Answer:
-        """Redirect the browser to the form.
+        """Redirect the browser to the sign-in form.
 
-        A visitor who follows a link from the page of another node is signed in here, perhaps: the browser keeps its
-        cookie back from such a request (SameSite=Strict), and sends it with the next one, which this page itself makes.
+        A user who follows a link from another node's page may already be signed in here. The browser omits the cookie
+        from that cross-site request (SameSite=Strict), but sends it with the next request, which this page starts.
         """
         said = message_page(self._node, self._assets, "Sign in", "This page wants a token.", to="/sign-in")
         return _html(401, said.encode(errors="replace"), ("WWW-Authenticate", "Bearer"))
@@ -200,7 +200,7 @@ class Site:
 
 
 def _fields(text: str) -> dict[str, str]:
-    """Return the fields of a form or a query; none if it has more than this site asks for."""
+    """Parse a form or a query string. Return no fields if there are more than `MOST_FIELDS`."""
     try:
         return dict(parse_qsl(text, max_num_fields=MOST_FIELDS))
     except ValueError:

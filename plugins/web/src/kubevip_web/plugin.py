@@ -1,4 +1,4 @@
-"""The observer "web": a page that shows this node and its peers to people."""
+"""The observer "web": a status page for this node and its peers."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Record events, and answer requests, until left."""
+    """Open the observer, which records events and serves the page."""
     from anyio import to_thread
 
-    # The observer's modules take some time to import, in which the event loop would renew no lease.
+    # Import in a thread, because a slow import would block the event loop and delay lease renewals.
     await to_thread.run_sync(import_module, "kubevip_web._observer")
     from kubevip_web._observer import open_observer
 
@@ -31,7 +31,7 @@ async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
 
 
 def describe_web(config: WebConfig, outlook: Outlook) -> Description:
-    """Say where the page is, and which port has to be open for it; try the token."""
+    """Describe the page's URL and the firewall port that it needs, and validate the token file."""
     from kubevip_web._observer import read_token
 
     problems = outlook.try_file("tokenFile", config.token_file, read_token)
@@ -48,7 +48,7 @@ def describe_web(config: WebConfig, outlook: Outlook) -> Description:
 
 
 async def examine_web(config: WebConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Check whether the port is free, unless a daemon runs, which reports that itself."""
+    """Check whether the port is free. Skip the check if a daemon is running, because it reports that itself."""
     from kubevip_observing.server import examine_port
 
     return [await examine_port(str(config.address), config.port)] if outlook.status is None else []

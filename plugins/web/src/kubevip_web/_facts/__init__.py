@@ -1,1 +1,1 @@
-"""The page's facts, derived from the status and the history; nothing here reads a clock or a socket."""
+"""The data that the page shows, derived from the status and the history. This package does no I/O."""

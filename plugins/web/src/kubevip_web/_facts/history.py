@@ -1,4 +1,4 @@
-"""The past that the page shows: the failovers of the node's history, and samples of the open connections."""
+"""The history that the page shows: past failovers, and samples of the number of open connections."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ MOST_TAKEOVERS = 200
 MOST_SAMPLES = 120
 MOST_GROUPS = 10_000
 MOST_LISTENERS = 1000  # further listeners have no samples of their own
-NAMED = 3  # groups of a takeover that are remembered by name
+NAMED = 3  # how many group names are kept per failover
 
 
 @frozen(kw_only=True)
 class Takeover:
-    """Groups that got another holder at the same time.
+    """A failover or move: groups that got a new holder at the same time.
 
-    `at` is a wall-clock time in seconds. `outage_ms` has the milliseconds that detecting, electing, adding and
-    announcing took for the address that waited longest; empty where that is not known, as on nodes that took no part.
+    `at` is a wall-clock time in seconds. `outage_ms` has the duration of each phase (detect, elect, add, announce) for
+    the address with the longest outage. It is empty if the durations are unknown, for example on a node that was not
+    involved.
     """
 
     at: float
@@ -37,7 +38,7 @@ class Takeover:
 
     @classmethod
     def of(cls, record: HistoryRow) -> Takeover:
-        """Return the takeover that a record of the history describes."""
+        """Convert a record of the node's history."""
         return cls(
             at=record.time,
             holder=record.holder or "",
@@ -55,7 +56,7 @@ class Takeover:
 
 @frozen(kw_only=True)
 class Led:
-    """A group's leader, and since when it leads; `is_older` if it led before this process began to look."""
+    """A group's holder, and since when it holds. `is_older` means that it already held before `since`."""
 
     holder: str
     since: float
@@ -64,7 +65,7 @@ class Led:
 
 @frozen(kw_only=True, eq=False)
 class Samples:
-    """Open connections from time to time, the newest last: of all listeners, and of each by its name and socket.
+    """Time series of open connections, oldest first: in total, and per listener name and socket.
 
     `times` are the wall-clock times of the samples.
     """
@@ -74,7 +75,7 @@ class Samples:
     by_listener: Mapping[tuple[str, str], tuple[int, ...]] = field(factory=dict[tuple[str, str], tuple[int, ...]])
 
     def followed_by(self, status: Status) -> Samples:
-        """Return these samples with one more from `status`; listeners that are gone are forgotten."""
+        """Return a copy with one more sample from `status`. Listeners that no longer exist are dropped."""
         now = {(it.name, it.on): it.connections for it in status.listeners}
         return Samples(
             times=(*self.times[1 - MOST_SAMPLES :], status.time or 0.0),
@@ -88,7 +89,7 @@ class Samples:
 
 @frozen(kw_only=True, eq=False)
 class Past:
-    """The history at one moment; `began_at` is a wall-clock time, `led` has a name for each group."""
+    """A snapshot of the history. `began_at` is a wall-clock time, and `led` maps each group to its holder."""
 
     began_at: float = 0.0
     takeovers: tuple[Takeover, ...] = ()
@@ -98,7 +99,7 @@ class Past:
 
 @define(eq=False)
 class History:
-    """Follows the holders by events; `records` returns the node's history, as `Host.history` does."""
+    """Tracks each group's holder from events. `records` returns the node's history, like `Host.history`."""
 
     node: str
     began_at: float
@@ -115,7 +116,7 @@ class History:
             self._follow(group, str(leader), now)
 
     def past(self) -> Past:
-        """Return the current history."""
+        """Return a snapshot of the history."""
         records = self.records()
         moves = [it for it in records if it.kind in ("failover", "move")][-MOST_TAKEOVERS:]
         return Past(
@@ -129,7 +130,7 @@ class History:
         before = self._led.get(group)
         if before is not None and before.holder == holder:
             return
-        # Another node that leads when this one starts has led for an unknown time.
+        # If another node already holds the group when this node starts, the real start time is unknown.
         is_older = before is None and holder != self.node
         if before is None and len(self._led) == MOST_GROUPS:
             del self._led[next(iter(self._led))]
@@ -137,7 +138,7 @@ class History:
 
 
 def counted(takeovers: tuple[Takeover, ...], now: float, *, periods: int, seconds: float) -> list[int]:
-    """Count takeovers by periods of so many seconds, the last of which ends now."""
+    """Count the failovers in each of `periods` intervals of `seconds`. The last interval ends at `now`."""
     counts = [0] * periods
     for it in takeovers:
         if 0 <= (back := int((now - it.at) / seconds)) < periods:

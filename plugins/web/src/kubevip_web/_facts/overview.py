@@ -1,4 +1,4 @@
-"""The content of the page, as values: its tables, filtered, the troubled rows first, and bounded."""
+"""The view model of the page. Its tables are filtered and limited in size, and list rows with problems first."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ T_co = TypeVar("T_co", covariant=True)
 
 FEW_ROWS = 20
 MOST_ROWS = 200
-# backends that are shown, of one load balancer and of all
+# The maximum number of backends shown, per load balancer and in total.
 FEW_SERVERS = 24
 MOST_SERVERS = 1000
 
 
 @frozen(kw_only=True)
 class Filter:
-    """A visitor's filter: rows that contain all words of `words`, at most `most` of each table."""
+    """The user's search filter: a row must contain all of `words`. Each table shows up to `most` rows."""
 
     words: str = ""
     most: int = FEW_ROWS
@@ -44,7 +44,7 @@ class Filter:
 
 @frozen(kw_only=True)
 class Table(Generic[T_co]):
-    """Rows that are shown, and how many there are: `fitting` the words of the filter, and `all`."""
+    """The rows to show. `fitting` is the number of rows that match the filter, and `all` is the total."""
 
     rows: tuple[T_co, ...]
     fitting: int
@@ -53,10 +53,10 @@ class Table(Generic[T_co]):
 
 @frozen(kw_only=True)
 class Overview:
-    """The whole page; `now` is a wall-clock time.
+    """All data of the page. `now` is a wall-clock time.
 
-    `connections` are the open ones of all listeners, from `connections_since` until now. `silent` names members whose
-    pages sent no report: the facts that only they know are missing.
+    `connections` is the time series of open connections of all listeners, from `connections_since` until now. `silent`
+    names the members that sent no report, so the page lacks their local data.
     """
 
     node: str
@@ -82,7 +82,7 @@ class Overview:
     parts: Sequence[ServiceRow]
     silent: tuple[str, ...]
     unknown_holders: tuple[str, ...] = ()
-    """The holders of which the election tells only the name, as VRRP does, and whose pages sent no report."""
+    """Holders that sent no report, and that the election knows only by name, as with VRRP."""
 
 
 def overview(
@@ -93,21 +93,22 @@ def overview(
     takeovers: Sequence[Takeover],
     row_filter: Filter,
 ) -> Overview:
-    """Combine this node's view of the group with each node's report on itself.
+    """Combine this node's view of the cluster with each node's report about itself.
 
-    :param led: each group's leader as this node saw it; `takeovers` are those that it saw, also of silent nodes.
+    :param led: each group's holder, as this node observed it.
+    :param takeovers: the failovers that this node observed, including those to nodes that sent no report.
     """
     reports = (own, *others)
     node = status.node
     reported = {(report.node, it.name): it for report in reports for it in report.vips}
-    vips = tuple(reported.get((it.holder or "", it.name), it) for it in status.vips)  # as its holder reports it
+    vips = tuple(reported.get((it.holder or "", it.name), it) for it in status.vips)  # prefer the holder's own row
     members = [it for election in status.elections for it in election.members]
     listening = [
         (report.node, it, report.samples[place] if place < len(report.samples) else ())
         for report in reports
         for place, it in enumerate(report.listeners)
     ]
-    counts: dict[str, tuple[int, int]] = {}  # of each load balancer, as on the node that misses the most backends
+    counts: dict[str, tuple[int, int]] = {}  # per load balancer, from the node with the most backends down
     for _, listener, _ in listening:
         found = listener.count_backends()
         counts[listener.name] = max(counts.get(listener.name, found), found, key=lambda it: it[1] - it[0])
@@ -157,7 +158,7 @@ def overview(
 
 
 def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Problem, ...]:
-    """Return the problems of all nodes, each once and with the nodes that report it, the urgent ones first.
+    """Merge the problems of all nodes, urgent ones first. Each lists the nodes that report it.
 
     An address without a holder comes after the problems that may explain it.
     """
@@ -171,7 +172,7 @@ def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Pro
 
 
 def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeover, ...]:
-    """Return the takeovers of all nodes, the newest last: by the new holder's report, else as seen here."""
+    """Merge the failovers of all nodes, oldest first. Prefer the new holder's report to this node's record."""
     began = {it.node: it.began_at for it in reports}
     unreported = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
     return tuple(sorted((*unreported, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))
@@ -184,7 +185,7 @@ def _table(
     is_troubled: Callable[[T], bool],
     make: Callable[[T, int], T_co],
 ) -> Table[T_co]:
-    """Return the rows that match the filter, in their order, but the troubled rows first.
+    """Return the rows that match the filter. Rows with problems come first; otherwise the order is kept.
 
     :param make: builds each shown row; also gets the number of shown rows.
     """
@@ -215,7 +216,7 @@ def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:
 
 
 def _sum(series: Sequence[Sequence[int]]) -> tuple[int, ...]:
-    """Add up series that end at the same moment, however long ago each began."""
+    """Add up time series of different lengths, aligned at their last sample."""
     total = [0] * max(map(len, series), default=0)
     for samples in series:
         for back, sample in enumerate(reversed(samples), start=1):

@@ -1,7 +1,8 @@
-"""The facts that only a node itself knows, for its own page and the pages of the other nodes.
+"""The report in which a node shares its local data with the status pages of the other nodes.
 
-Every node knows who holds which address. Since when and why, how the load balancers there do, and its problems, only
-the holder knows; so the pages ask each other, and each shows the whole group.
+Every node knows the holder of each address. Only the holder knows since when and why it holds, the state of its load
+balancers, and its own problems. The nodes therefore fetch each other's reports, so that each page can show the whole
+cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
     Row = Mapping[str, object]
 
-SPARKS = 50  # listeners whose samples are in a report
+SPARKS = 50  # the maximum number of listeners whose samples are in a report
 MOST_BYTES = 1 << 24
 
 #: Each page finds the addresses without a holder itself, from the reports of all nodes.
@@ -42,7 +43,7 @@ _NOT_REPORTED = (ProblemKind.VIP_UNHELD, ProblemKind.SOURCE_UNREAD)
 
 @frozen(kw_only=True)
 class Problem:
-    """A problem as the page shows it; `is_urgent` where clients notice it. `nodes` are the nodes that report it."""
+    """A problem as the page shows it. `is_urgent` means that clients are affected. `nodes` report it."""
 
     what: str
     remedy: str = ""
@@ -51,17 +52,18 @@ class Problem:
 
     @classmethod
     def of(cls, detail: ProblemDetail) -> Problem:
-        """Write consequence and remedy of a problem as sentences."""
+        """Convert a problem from the status, and format its consequence and fix as sentences."""
         sentences = (f"{it[0].upper()}{it[1:]}." for it in (detail.consequence, detail.remedy) if it)
         return cls(what=detail.message, remedy=" ".join(sentences), is_urgent=detail.is_urgent)
 
 
 @frozen(kw_only=True, eq=False)
 class Report:
-    """One node's report on itself; `vips` are the rows of its held addresses, `listeners` all of its own.
+    """A node's report about itself. `vips` are the addresses that it holds, and `listeners` are its listeners.
 
-    `connections` are the open ones of all its listeners from time to time, the newest last, and `samples` has those of
-    each. `began_at` is the wall-clock time since when it remembers takeovers, `sampled_since` that of the first sample.
+    `connections` is the time series of all its open connections, oldest first. `samples` has one such series per
+    listener. `began_at` is the wall-clock time at which its failover history starts, and `sampled_since` is the time of
+    the first sample.
     """
 
     node: str
@@ -94,7 +96,7 @@ def report_of(status: Status, past: Past) -> Report:
 
 
 def packed(report: Report) -> bytes:
-    """Return a report as lines of JSON, each a small object: one large one would keep all threads waiting."""
+    """Encode a report as JSON Lines, because encoding one large object would block all other threads."""
     lines = (
         {key: getattr(report, key) for key in ("node", "connections", "samples", "began_at", "sampled_since")},
         *({"vip": row_to_json(it)} for it in report.vips),
@@ -106,9 +108,9 @@ def packed(report: Report) -> bytes:
 
 
 def unpacked(data: bytes) -> Report:
-    """Return the report that another node sent; a missing field, as from another version, is unknown.
+    """Decode another node's report. Missing fields get defaults, because the node may run another version.
 
-    :raises ValueError: when the data is no report.
+    :raises ValueError: the data is not a report.
     """
     first, *others = [_object(line) for line in data.splitlines()] or [{}]
     if not text(first, "node"):

@@ -1,4 +1,4 @@
-"""Completes the addresses and load balancers of the status with the history and the visitor's filter."""
+"""Builds the rows for addresses and load balancers from the status, the history and the user's filter."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Address:
-    """A virtual IP. `since` is a wall-clock time; `is_older`: it is held by `holder` at least that long."""
+    """The row of a virtual IP. `since` is a wall-clock time. `is_older` means that `holder` held it earlier too."""
 
     name: str
     address: str
@@ -36,7 +36,7 @@ class Address:
 
 @frozen(kw_only=True)
 class Balancer:
-    """A load balancer as it listens on a node; `servers` are the shown backends; `up` of `count` should be up."""
+    """The row of a load balancer on one node. `servers` are the backends shown. `up` of `count` expected are up."""
 
     node: str
     listener: ListenerRow
@@ -47,9 +47,9 @@ class Balancer:
 
 
 def address(vip: VipRow, led: Led | None, node: str) -> Address:
-    """Read a virtual IP: from the row of its holder, or from that of another node, which knows less.
+    """Build the row of a virtual IP. `vip` has full details only if it comes from the holder.
 
-    :param led: this node's record of its group's leader.
+    :param led: this node's record of the group's holder.
     """
     holder = vip.holder or ""
     since = vip.held_since if vip.is_held else None
@@ -76,7 +76,7 @@ def address(vip: VipRow, led: Led | None, node: str) -> Address:
 def balancer(
     node: str, listener: ListenerRow, samples: Sequence[int], fits: Callable[..., bool], most: int
 ) -> Balancer:
-    """Read a listener of `node`, with at most so many of its backends; if too few are up, the down ones first."""
+    """Build a listener's row with up to `most` backends. If too few are up, list the down backends first."""
     servers = listener.backends
     wanted = [it for it in servers if fits(listener.name, listener.on, it.name)] or servers
     up, count = listener.count_backends()

@@ -1,4 +1,4 @@
-"""Writes numbers, durations and moments as people read them."""
+"""Formats durations and timestamps for display."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _UNITS = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 
 def span(seconds: float | None) -> str:
-    """Write a duration in its two largest units: "3 d 4 h", "12 s"; "" if it is unknown."""
+    """Format a duration in its two largest units, such as "3 d 4 h" or "12 s". Return "" if it is unknown."""
     if seconds is None or not isfinite(seconds):
         return ""
     left = max(0, int(seconds))
@@ -21,7 +21,7 @@ def span(seconds: float | None) -> str:
 
 
 def millis(milliseconds: float | None) -> str:
-    """Write milliseconds: "0.3 ms", "171 ms", "12 s"; "" if they are unknown."""
+    """Format milliseconds, such as "0.3 ms", "171 ms" or "12 s". Return "" if the value is unknown."""
     if milliseconds is None or not isfinite(milliseconds):
         return ""
     if milliseconds < 10:
@@ -30,7 +30,7 @@ def millis(milliseconds: float | None) -> str:
 
 
 def moment(seconds: float | None) -> str:
-    """Write a wall-clock time as "2026-11-22 10:14:58 UTC"; "" if it is unknown, or in no calendar."""
+    """Format a wall-clock time as "2026-11-22 10:14:58 UTC". Return "" if it is unknown or out of range."""
     try:
         return "" if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
     except (OverflowError, ValueError, OSError):

@@ -1,1 +1,1 @@
-"""Renders the page: from facts to HTML and SVG."""
+"""Renders the page's data as HTML and SVG."""

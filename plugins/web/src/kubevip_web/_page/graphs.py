@@ -14,7 +14,7 @@ PHASES = ("detecting", "electing", "adding the address", "announcing it")
 
 
 def bars(heights: Sequence[int], titles: Sequence[str], label: str) -> Markup:
-    """Return one bar for each number; a bar of 0 is a line on the ground. A pointer shows the titles."""
+    """Return a bar chart. A value of 0 is drawn as a thin line, and `titles` are the tooltips."""
     highest = max(1, *heights)
     drawn = [
         element(
@@ -48,7 +48,7 @@ def line(samples: Sequence[int], label: str, *, is_filled: bool = False) -> Mark
 
 
 def phases(milliseconds: Sequence[float], longest: float) -> Markup:
-    """Return one bar that is as long as an outage beside the longest one, in a colour for each of its phases."""
+    """Return a stacked bar of an outage's phases, scaled relative to the `longest` outage."""
     parts = list[Markup]()
     left = 0.0
     for number, (part, phase) in enumerate(zip(milliseconds, PHASES, strict=False)):

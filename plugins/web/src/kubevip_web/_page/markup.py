@@ -1,4 +1,4 @@
-"""Markup as text, in which all other text is escaped."""
+"""Builds HTML strings, and escapes all text that is not already markup."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _VOID = frozenset({"br", "input", "link", "meta"})
 
 
 class Markup(str):
-    """Text that `element` made, and that is put into a page as it is."""
+    """Safe HTML, such as `element` returns. It is inserted into a page without escaping."""
 
     __slots__ = ()
 
@@ -20,10 +20,10 @@ Content: TypeAlias = "str | Markup | int | None"
 
 
 def element(tag: str, /, *content: Content, **attributes: str | int | bool | None) -> Markup:
-    """Return an element.
+    """Return an HTML element.
 
-    `_` at the end of an attribute's name is dropped, since `class` and `for` mean something else in Python, and within
-    it stands for a dash. True gives an attribute without a value; None and False leave it out.
+    In an attribute name, a trailing `_` is dropped (for Python keywords such as `class_`), and any other `_` becomes a
+    dash. True gives an attribute without a value. None and False omit the attribute.
     """
     shown = "".join(_attribute(name, value) for name, value in attributes.items())
     if tag in _VOID:
@@ -32,12 +32,12 @@ def element(tag: str, /, *content: Content, **attributes: str | int | bool | Non
 
 
 def join(*content: Content) -> Markup:
-    """Return several pieces as one."""
+    """Concatenate pieces of content, and escape those that are plain text."""
     return Markup("".join(it if isinstance(it, Markup) else _text(it) for it in content if it is not None))
 
 
 def _text(value: object, *, quote: bool = False) -> str:
-    """Escape a text; a control character, which a peer or a backend may have put there, shows as a box."""
+    """Escape text, and replace control characters, which may come from a peer or a backend."""
     text = escape(str(value), quote=quote)
     if text.isprintable():
         return text

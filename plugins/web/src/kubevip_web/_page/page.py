@@ -1,4 +1,4 @@
-"""The whole page, and the smaller ones around it. All of it works without JavaScript, which only keeps it fresh."""
+"""Renders the status, sign-in and message pages. They need JavaScript only for live updates."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ if TYPE_CHECKING:
     from kubevip_web._facts.overview import Overview, Table
     from kubevip_web._facts.report import Problem
 
-RELOAD_SECONDS = 15  # without JavaScript
+RELOAD_SECONDS = 15  # the refresh interval without JavaScript
 MOST_PROBLEMS = 30
-PERIODS = 48  # of the graph of takeovers
-# that it spans
+PERIODS = 48  # the number of bars in the failover graph
+# The minimum and maximum time range of the failover graph.
 SHORTEST_SECONDS = 600.0
 DAY_SECONDS = 86400.0
-MOST_TAKEOVERS = 10  # that are listed while not all rows are wanted
+MOST_TAKEOVERS = 10  # failovers listed unless the user asks for all rows
 
 
 def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *, can_leave: bool) -> Iterator[str]:
-    """Yield the page piece by piece.
+    """Yield the page's HTML in chunks.
 
-    :param pages: where the pages of other nodes are, by their names.
-    :param assets: the addresses of "style.css" and "live.js".
-    :param can_leave: whether the visitor is signed in, and can sign out.
+    :param pages: the URL of each other node's page, by node name.
+    :param assets: the URLs of "style.css" and "live.js".
+    :param can_leave: whether to show the sign-out button.
     """
     urgent = sum(it.is_urgent for it in seen.problems)
     state = "bad" if urgent else "warn" if seen.problems else "good"
@@ -76,7 +76,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
 
 
 def head(title: str, assets: Mapping[str, str], state: str, *more: Markup | None) -> Markup:
-    """Return the markup before the body; `state` chooses the colour of the icon."""
+    """Return the `<head>` element. `state` selects the colour of the icon."""
     return element(
         "head",
         element("meta", charset="utf-8"),
@@ -297,7 +297,7 @@ def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str
 
 
 def message_page(node: str, assets: Mapping[str, str], title: str, text: str, *, to: str = "") -> str:
-    """Return a page with one message, or a page that leads to another at once."""
+    """Return a page with one message. If `to` is set, the page redirects there immediately."""
     link = element("a", title if to else "To the page", href=to or "/")
     said = element("div", element("h1", title), element("p", text), link, class_="sign-in")
     return _small_page(f"{title} · {node} · kubevip", assets, said, to=to)
@@ -312,5 +312,5 @@ def _small_page(title: str, assets: Mapping[str, str], content: Markup, *, to: s
 
 
 def _with_commands(said: str) -> Markup:
-    """Set the text between backticks as code."""
+    """Render text between backticks as `<code>`."""
     return join(*(element("code", it, class_="code") if at % 2 else it for at, it in enumerate(said.split("`"))))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     Line = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
 
-#: The routes that are shown of one load balancer, those without a backend first.
+#: The maximum number of routes shown per load balancer. Routes whose backends are all down come first.
 _MOST_ROUTES = 24
 
 
@@ -43,7 +43,7 @@ def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
 
 
 def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -> Markup:
-    """Return the table of takeovers, with how long clients waited for each; the newest first."""
+    """Return the table of failovers with their outage times, newest first."""
     longest = max((it.total_ms or 0 for it in found), default=0)
 
     def line_of(it: Takeover) -> Line:
@@ -56,7 +56,7 @@ def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -
 
 
 def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Markup:
-    """Return the table of the machines that elect a holder, and how the node `own` hears them."""
+    """Return the table of election members, with their connection state as the node `own` sees it."""
 
     def line_of(it: MemberRow) -> Line:
         name = it.name
@@ -165,7 +165,7 @@ def _servers(balancer: Balancer, now: float) -> Markup | None:
 
 
 def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
-    """Return the line of a backend; `is_expected`: enough others are up, so that it may be down."""
+    """Return a backend's list item. `is_expected` means that it may be down, because enough others are up."""
     name = backend.name
     requests = _requests(backend.requests)
     since = backend.since
@@ -192,7 +192,7 @@ def parts(rows: Iterable[ServiceRow]) -> Markup:
 
 
 def table(columns: Sequence[str], lines: Iterable[Line]) -> Markup:
-    """Return a table. Each element names its role, as browsers forget roles where a table is laid out otherwise."""
+    """Return a table with explicit ARIA roles, because browsers drop implicit roles when CSS changes the layout."""
     head = (element("th", it, scope="col", role="columnheader") for it in columns)
     return element(
         "table",
@@ -220,12 +220,12 @@ def node(name: str, pages: Mapping[str, str]) -> Markup:
 
 
 def badge(word: str, kind: str) -> Markup:
-    """Return a word that its colour explains, too: "good", "warn", "bad", "here" or "quiet"."""
+    """Return a coloured label. `kind` is "good", "warn", "bad", "here" or "quiet"."""
     return element("span", word, class_=f"badge {kind}")
 
 
 def ago(at: float | None, now: float, *, is_older: bool = False, suffix: str = "") -> Markup | None:
-    """Return how long ago a moment was, and the moment itself."""
+    """Return a `<time>` element that shows both the relative and the absolute time."""
     if at is None:
         return None
     prefix = "more than " if is_older else ""
