@@ -1,1 +1,1 @@
-"""Keeps address ranges in the packet filter, so that kube-proxy leaves their traffic to kubevip's listeners."""
+"""Maintains packet filter rules that let traffic bypass kube-proxy and reach kubevip's listeners."""

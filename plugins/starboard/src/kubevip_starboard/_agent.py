@@ -1,4 +1,4 @@
-"""Keeps the addresses that kubevip serves in the packet filter, and follows changes of either."""
+"""The agent's reconcile loop: keeps the bypass rules in sync with the addresses that kubevip serves."""
 
 from __future__ import annotations
 
@@ -23,18 +23,19 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.starboard")
 
-#: The machine's addresses are read so often; until the rules follow a takeover, kube-proxy serves the address.
+#: How often the machine's addresses are polled. After a failover, kube-proxy serves the address until the next poll has
+#: updated the rules.
 POLL_SECONDS = 1.0
-#: Where there are thousands of addresses, the pause is so many times as long as reading them took.
+#: With thousands of addresses polling is slow, so the interval grows to this multiple of the time that a poll took.
 PAUSE_PER_WORK = 50
 
 
 class Starboard:
-    """Keeps ranges in the packet filter while it runs.
+    """Maintains the rules that let address ranges bypass kube-proxy.
 
     :param machine: reads the addresses of this machine.
-    :param pools: the addresses of these pools that a kubevip holds here are kept. None: all of `ranges` are kept,
-        except the machine's own addresses.
+    :param pools: the address pools. A pool address bypasses kube-proxy while a kubevip instance holds it on this
+        machine. If `pools` is None, all of `ranges` bypass kube-proxy, except the machine's own addresses.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class Starboard:
         self._is_removed = False  # an earlier process may have left rules
 
     async def run(self, report: Callable[[Health], None]) -> None:
-        """Keep the ranges until cancelled; report each failure, and try again."""
+        """Reconcile the rules until cancelled. Report each failure, and retry."""
         async with create_task_group() as tg:
             if self._pools is not None:
                 tg.start_soon(self._pools.run, self._on_pools)
@@ -96,8 +97,8 @@ class Starboard:
         return self._choose(ranges or {}, self._machine())
 
     async def remove(self) -> None:
-        """Remove all rules, also when cancelled; a problem is logged."""
-        with CancelScope(shield=True):  # bounded by the limits of the tools
+        """Remove all rules, even when cancelled. A failure is only logged."""
+        with CancelScope(shield=True):  # bounded by the backend's own timeouts
             try:
                 if await to_thread.run_sync(self._backend.remove, limiter=self._limiter):
                     log.info("removed the rules backend=%s", self._backend.name)

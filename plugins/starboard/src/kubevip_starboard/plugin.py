@@ -1,4 +1,4 @@
-"""The agent "starboard", which leads the traffic of load balancers past kube-proxy."""
+"""The agent "starboard", which makes load balancer traffic bypass kube-proxy."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ PLACES = Places(root=Place(file="environment"))
 
 
 def from_environment(environment: Mapping[str, str]) -> Section | None:
-    """Return the section that stands for KUBECONFIG where there is no configuration file; None without that.
+    """Derive the agent's configuration from KUBECONFIG, for use without a configuration file.
 
-    Also None where the Services of the cluster are served without kubevip's proxy: then kube-proxy balances them, whose
-    rules have to see the packets.
+    Return None if KUBECONFIG is unset. Also return None if kubevip serves the cluster's Services without its own proxy,
+    because kube-proxy then balances them and must see the packets.
     """
     keys = pools_from_environment(environment)
     plugins = environment.get("KUBEVIP_PLUGINS", "").split(",")
@@ -46,7 +46,7 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
 
 def desired(config: StarboardConfig) -> Desired:
-    """Return the agent, on every node."""
+    """Return the desired state, which runs the agent on every node."""
     section = Section(provider=NAME, data=config.pool_keys, places=PLACES)
     agent = Instance(kind=Kind.AGENT, name=NAME, section=section)
     return Desired(instances=(agent,), agents=(AgentItem(name=NAME, places=PLACES),))
@@ -54,7 +54,7 @@ def desired(config: StarboardConfig) -> Desired:
 
 @asynccontextmanager
 async def open_starboard(config: StarboardConfig, host: Host) -> AsyncGenerator[Agent]:
-    """Open the agent; its rules are removed on leaving, unless `keepRules` is set."""
+    """Open the agent. Its rules are removed on exit, unless `keepRules` is set."""
     from kubevip_k8s import PoolMaps, open_api
     from kubevip_starboard._agent import Starboard
     from kubevip_starboard._backends.choice import make_backend
@@ -73,7 +73,7 @@ async def open_starboard(config: StarboardConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_starboard(config: StarboardConfig, outlook: Outlook) -> Description:
-    """Describe the ranges that are kept."""
+    """Describe the ranges that bypass kube-proxy."""
     ranges = ", ".join(map(str, config.ranges)) or f"the pools in ConfigMap {config.pool_names}"
     return Description(lines=(f"leads traffic past kube-proxy that is for {ranges}",))
 
@@ -88,7 +88,7 @@ def cleanup_starboard(instance: str, state_dir: Path) -> Sequence[str]:
 
 @asynccontextmanager
 async def open_stand_in(config: StarboardConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Make the source that runs the agent where there is no file."""
+    """Open the configuration source that runs the agent when there is no configuration file."""
     yield StaticSource(desired(config))
 
 
@@ -122,5 +122,5 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
-    """Provide the source that runs the agent without a file."""
+    """Provide the source that runs the agent when there is no configuration file."""
     yield STAND_IN

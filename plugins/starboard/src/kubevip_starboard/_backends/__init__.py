@@ -1,1 +1,1 @@
-"""Puts ranges into the packet filter: by nf_tables, by iptables, or by the one that suits the machine."""
+"""The packet filter backends: nftables, iptables, and automatic selection between them."""

@@ -1,4 +1,4 @@
-"""The interface of a backend, and the error with which it declines."""
+"""The interface of a packet filter backend, and the error that it raises on an unsupported machine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class NotSupported(AgentError):
 
 
 class Backend(Protocol):
-    """Keeps ranges in the packet filter. Blocks while the kernel or a tool works; used by one thread at a time."""
+    """Writes the bypass rules to a packet filter. Its methods block, and are not thread-safe."""
 
     @property
     def name(self) -> str:
@@ -28,7 +28,7 @@ class Backend(Protocol):
         ...
 
     def keep(self, ranges: Ranges) -> bool:
-        """Make the rules accept `ranges`, in one transaction; return whether they had to change.
+        """Make `ranges` bypass kube-proxy, in one transaction. Return whether the rules had to change.
 
         No other program's rules are touched.
 
@@ -45,5 +45,5 @@ class Backend(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the connection to the kernel; the rules stay."""
+        """Close the connection to the kernel, and leave the rules in place."""
         ...

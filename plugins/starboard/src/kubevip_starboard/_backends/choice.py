@@ -1,4 +1,4 @@
-"""Chooses the backend that suits this machine, anew at every check."""
+"""Selects the backend that suits this machine. The selection is repeated at every check of the rules."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ if TYPE_CHECKING:
     from kubevip_starboard._backends.backend import Backend
     from kubevip_starboard._rules.ranges import Ranges
 
-#: The device on which kube-proxy has the address of every Service in its IPVS mode.
+#: The interface to which kube-proxy in IPVS mode assigns the address of every Service.
 IPVS_DEVICE = "kube-ipvs0"
 
 
 class AutoBackend:
-    """Uses nftables, or iptables where the kernel lacks it, or nothing beside a kube-proxy in IPVS mode.
+    """Uses nftables, and falls back to iptables. Writes no rules if kube-proxy runs in IPVS mode.
 
-    The rules of nf_tables come before kube-proxy's in its iptables mode, too. In IPVS mode the node itself has the
-    address, and IPVS balances; kube-proxy's rules mark the packets for that, so they must not be passed by.
+    The nftables rules also take precedence over kube-proxy in iptables mode. In IPVS mode the node itself has the
+    Service address, and IPVS balances the traffic. IPVS needs the packet marks that kube-proxy's rules set, so those
+    rules must not be bypassed.
     """
 
     def __init__(self, instance: str) -> None:
@@ -75,7 +76,7 @@ class AutoBackend:
 
 
 def has_device(name: str) -> bool:
-    """Return whether this network namespace has a device of that name."""
+    """Return whether this network namespace has an interface called `name`."""
     try:
         socket.if_nametoindex(name)
     except OSError:
@@ -84,7 +85,7 @@ def has_device(name: str) -> bool:
 
 
 def make_backend(kind: BackendKind, instance: str) -> Backend:
-    """Return the backend that was asked for."""
+    """Create the backend of the given kind."""
     match kind:
         case BackendKind.NFTABLES:
             return NftablesBackend(instance)

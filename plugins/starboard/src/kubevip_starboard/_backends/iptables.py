@@ -1,4 +1,4 @@
-"""Keeps ranges in a chain of iptables, for kernels that cannot translate addresses in nf_tables."""
+"""The iptables backend, for kernels whose nf_tables does not support NAT."""
 
 from __future__ import annotations
 
@@ -14,19 +14,20 @@ from kubevip_starboard._rules.ranges import networks_of
 if TYPE_CHECKING:
     from kubevip_starboard._rules.ranges import Ranges
 
-#: The rules of one variant mean nothing to the other. Debian's `iptables` is one of the two, not always kube-proxy's.
+#: The iptables variants do not see each other's rules. Debian's `iptables` is either nft or legacy, and kube-proxy may
+#: use the other variant.
 _VARIANTS = ("", "-nft", "-legacy")
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
-#: How long another program may hold the lock of the rules, and how long a tool may take altogether.
+#: The timeout for acquiring the iptables lock, and the total timeout of a command.
 _LOCK_SECONDS = 5
 _TOOL_SECONDS = 10
 _LOCK_IS_BUSY = 4  # exit status RESOURCE_PROBLEM
 
 
 class IptablesBackend:
-    """The chain of one instance of kubevip, in both families."""
+    """Manages the iptables chain of one kubevip instance, for IPv4 and IPv6."""
 
-    # kube-proxy looks as often
+    # The check interval is the same as kube-proxy's.
     name = "iptables"
     look_seconds = 30.0
 
@@ -35,7 +36,7 @@ class IptablesBackend:
         self._variant: str | None = None
 
     def keep(self, ranges: Ranges) -> bool:
-        """See `Backend.keep`. Costs two processes that list the rules of the table."""
+        """See `Backend.keep`. Each call starts two processes that list the table's rules."""
         has_changed = False
         for version, program in _PROGRAMS.items():
             if networks := networks_of(ranges, version):
@@ -52,12 +53,13 @@ class IptablesBackend:
         return any(removed)
 
     def close(self) -> None:
-        """See `Backend.close`: there is nothing open."""
+        """See `Backend.close`. This backend has no connection to close."""
         self._variant = None
 
     def _remove(self, program: str) -> bool:
         try:
-            saved = _run(program + self._find_variant() + "-save")  # all tables: asking for one would create it
+            # List all tables, because naming one would create it.
+            saved = _run(program + self._find_variant() + "-save")
         except NotSupported:
             return False
         return self._restore(program, rules.removal_text(saved, self._chain))
@@ -69,7 +71,7 @@ class IptablesBackend:
         return bool(text)
 
     def _find_variant(self) -> str:
-        """Return the variant that kube-proxy uses; until it has made its rules, the machine's own."""
+        """Return the iptables variant that has kube-proxy's rules, or the machine's default if none has them yet."""
         if self._variant is None:
             there = [variant for variant in _VARIANTS if shutil.which(f"iptables{variant}-save")]
             if not there:

@@ -1,4 +1,4 @@
-"""Keeps ranges in a table of nf_tables, over netlink; no tool is needed."""
+"""The nftables backend. It uses netlink directly, so it does not need the `nft` program."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from kubevip_starboard._rules import nftables as rules
 if TYPE_CHECKING:
     from kubevip_starboard._rules.ranges import Ranges
 
-#: No nf_tables; none for both families at once (before Linux 5.2); no address translation in it; a kernel before 4.18,
-#: in which iptables has that to itself.
+#: Errors which mean that the kernel lacks nf_tables, NAT in the inet family (before Linux 5.2), or NAT in nf_tables at
+#: all, or that iptables has exclusive use of NAT (before Linux 4.18).
 _UNSUPPORTED = (
     errno.EPROTONOSUPPORT,
     errno.EAFNOSUPPORT,
@@ -27,7 +27,7 @@ _UNSUPPORTED = (
 
 
 class NftablesBackend:
-    """The table of one instance of kubevip."""
+    """Manages the nftables table of one kubevip instance."""
 
     name = "nftables"
     look_seconds = 0.5
@@ -41,7 +41,7 @@ class NftablesBackend:
         self._listed: list[list[bytes]] = []
 
     def keep(self, ranges: Ranges) -> bool:
-        """See `Backend.keep`. Costs one request to the kernel while no other program has changed a rule."""
+        """See `Backend.keep`. Needs only one netlink request if the ranges and the ruleset are unchanged."""
         try:
             netlink = self._open()
             generation = netlink.generation()
@@ -52,7 +52,7 @@ class NftablesBackend:
         except OSError as error:
             self.close()
             raise _explain(error) from error
-        # the generation from before the change, so that no later change is overlooked
+        # Store the generation from before this change, so that no later change is missed.
         self._ranges = ranges
         self._kept = wanted
         self._generation = generation
@@ -104,14 +104,14 @@ class NftablesBackend:
         return True
 
     def _has(self, netlink: WriterSocket, expected: rules.Intervals) -> bool:
-        """Return whether the table is the one that this process wrote, with these ranges."""
+        """Return whether the table is still as this process wrote it, and contains the `expected` ranges."""
         if not netlink.is_intact():
             return False
         try:
             listed = [netlink.elements(INET, self._table, pools) for pools, *_ in rules.SETS.values()]
         except FileNotFoundError:
             return False
-        if listed == self._listed:  # as at the last check, which found the table complete
+        if listed == self._listed:  # unchanged since the last successful check
             return True
         is_whole = all(
             set(rules.read_ends(of_family)) == set(rules.ends_of(expected[version], version))

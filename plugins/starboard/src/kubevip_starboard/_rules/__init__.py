@@ -1,1 +1,1 @@
-"""Compares the wanted rules with the packet filter's rules, for each backend. Pure."""
+"""Computes the changes from the current rules to the desired rules, for each backend. No I/O."""

@@ -1,8 +1,9 @@
-"""The rules of iptables for the ranges: compares the output of `iptables-save` with the wanted rules.
+"""Computes the iptables changes by comparing the output of `iptables-save` with the desired rules.
 
-The table `nat` has a chain of the instance, `KUBEVIP-POOLS-INSTANCE`, with a rule for each network. `PREROUTING` and
-`OUTPUT` begin with a jump to it, so that it comes before kube-proxy's `KUBE-SERVICES`. The rules accept: that ends the
-table for the packet, and nothing gives it another destination. Their comments are those of kube-vip's starboard.
+Each instance has a chain `KUBEVIP-POOLS-INSTANCE` in the `nat` table, with one rule per network. `PREROUTING` and
+`OUTPUT` jump to that chain first, before kube-proxy's `KUBE-SERVICES`. Each rule accepts the packet, which ends the
+traversal of the table, so no later rule can apply DNAT. The rules have the same comments as those of kube-vip's
+starboard.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ if TYPE_CHECKING:
     from kubevip_starboard._rules.ranges import Network
 
 BUILT_IN = ("PREROUTING", "OUTPUT")
-#: A chain that kube-proxy makes in its iptables mode.
+#: kube-proxy creates this chain in iptables mode.
 KUBE_PROXY = ":KUBE-SERVICES "
 _PREFIX = "KUBEVIP-POOLS-"
 
 
 def chain_name(instance: str) -> str:
-    """Return the name of the chain of an instance of kubevip; 28 characters are the limit, and 26 the most."""
+    """Return the chain name of a kubevip instance. It has up to 26 characters, and iptables allows 28."""
     return _PREFIX + instance.upper()
 
 
@@ -29,7 +30,7 @@ def restore_text(saved: str, chain: str, networks: Iterable[tuple[str, Network]]
     """Return the input of `iptables-restore --noflush` that accepts the networks; "" if no change is needed.
 
     :param saved: the output of `iptables-save -t nat`.
-    :param networks: of one family, each with the key that names it.
+    :param networks: networks of one address family, each with its pool key.
     """
     wanted = [_accept(chain, key, network) for key, network in networks]
     lines = saved.splitlines()
@@ -50,7 +51,7 @@ def removal_text(saved: str, chain: str) -> str:
 
 
 def _restore(chain: str, lines: Sequence[str]) -> str:
-    # naming the chain creates it, or empties it
+    # Declaring the chain creates it, or flushes it if it exists.
     return "\n".join(["*nat", f":{chain} - [0:0]", *lines, "COMMIT", ""])
 
 
@@ -59,9 +60,10 @@ def _accept(chain: str, key: str, network: Network) -> str:
 
 
 def _first(lines: Iterable[str], built_in: str, chain: str) -> list[str]:
-    """Return the changes after which a chain begins with one jump to ours.
+    """Return the changes that make a built-in chain start with exactly one jump to `chain`.
 
-    Only the chains of other instances may come before it, or two of them would move theirs for ever.
+    Jumps of other kubevip instances may come earlier. Otherwise two instances would compete for the first position
+    forever.
     """
     rules = _rules(lines, built_in)
     ours = [rule for rule in rules if _target(rule) == chain]

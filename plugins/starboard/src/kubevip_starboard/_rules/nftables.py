@@ -29,22 +29,23 @@ if TYPE_CHECKING:
 
     from kubevip_starboard._rules.ranges import Network
 
-#: One place before kube-proxy and `iptables -t nat`, which have the priority "dstnat".
+#: Just before kube-proxy and `iptables -t nat`, which use the priority "dstnat".
 PRIORITY = -105
 CHAINS = {"prerouting": 0, "output": 3}
-#: The set of each family: the size of its keys, nft's number of their type, offset of the destination in the packet.
+#: For each IP version: the set's name, key size, nft key type, the offset of the destination address in the packet, and
+#: the netfilter protocol family.
 SETS = {4: ("pools4", 4, nft.TYPE_IPV4, 16, b"\x02"), 6: ("pools6", 16, nft.TYPE_IPV6, 24, b"\x0a")}
-#: An attribute holds 64 KB.
+#: Set elements per message, because a netlink attribute is limited to 64 KB.
 _CHUNK = 500
 
-#: Intervals (first address, last address) by the version of IP.
+#: Intervals (first address, last address), by IP version.
 Intervals = Mapping[int, frozenset[tuple[int, int]]]
-#: One end of an interval as the kernel has it: the first address, or with True the one after the last.
+#: An interval boundary in the kernel's format: (first address, False), or (last address + 1, True).
 End = tuple[bytes, bool]
 
 
 def table_name(instance: str) -> str:
-    """Return the name of the table of an instance of kubevip."""
+    """Return the table name of a kubevip instance."""
     return "kubevip_pools_" + instance.replace("-", "_")
 
 
@@ -55,7 +56,7 @@ def intervals(networks: Iterable[Network]) -> Intervals:
 
 
 def install(table: str, wanted: Intervals) -> list[Change]:
-    """Fill a new table with its sets and chains, and with these ranges."""
+    """Return the changes that fill a new table with its sets, its chains and the `wanted` ranges."""
     changes = [add_set(INET, table, pools, kind, size, nft.SET_INTERVAL) for pools, size, kind, _, _ in SETS.values()]
     changes += change(table, {version: frozenset() for version in SETS}, wanted)
     rules = [ACCEPT_IN_A_COPY]
@@ -68,7 +69,7 @@ def install(table: str, wanted: Intervals) -> list[Change]:
 
 
 def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
-    """Change a table's ranges from `before` to `after`; only the differences are sent."""
+    """Return the changes that update a table's ranges from `before` to `after`, as a minimal diff."""
     changes: list[Change] = []
     for version, (pools, *_) in SETS.items():
         where = nft.text(1, table) + nft.text(2, pools)
@@ -83,14 +84,14 @@ def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
 
 
 def ends_of(found: Iterable[tuple[int, int]], version: int) -> Iterator[End]:
-    """Yield the ends of intervals, as the kernel keeps them in a set."""
+    """Yield the boundaries of intervals, in the format in which the kernel stores them in a set."""
     size = SETS[version][1]
     for first, last in sorted(found):
         yield first.to_bytes(size, "big"), False
-        if last + 1 < 1 << 8 * size:  # an interval up to the very last address has no end
+        if last + 1 < 1 << 8 * size:  # an interval that includes the highest address has no end element
             yield (last + 1).to_bytes(size, "big"), True
 
 
 def read_ends(listed: Iterable[bytes]) -> Iterator[End]:
-    """Yield the ends that a set has, from `NftablesSocket.elements`."""
+    """Yield the interval boundaries in a result of `NftablesSocket.elements`."""
     return (end for elements in listed for end in nft.ends_of(elements))

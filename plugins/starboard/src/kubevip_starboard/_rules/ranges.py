@@ -1,4 +1,4 @@
-"""The address ranges that are led past kube-proxy. Pure."""
+"""Computes the address ranges that bypass kube-proxy. No I/O."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ Ranges = dict[str, tuple[Network, ...]]
 
 
 def networks_of(ranges: Mapping[str, Sequence[Network]], version: int) -> list[tuple[str, Network]]:
-    """Return the networks of a family with their keys, in the order of the keys."""
+    """Return the networks of one IP version with their pool keys, sorted by key."""
     return [(key, network) for key in sorted(ranges) for network in ranges[key] if network.version == version]
 
 
 def intervals_of(networks: Iterable[Network]) -> list[tuple[int, int]]:
-    """Return the same addresses of one family as intervals (first, last), ascending, that neither overlap nor touch."""
+    """Merge networks of one IP version into sorted intervals (first, last) that neither overlap nor touch."""
     merged: list[tuple[int, int]] = []
     found = ((int(it.network_address), 1 << it.max_prefixlen - it.prefixlen) for it in networks)
     for first, last in sorted((first, first + size - 1) for first, size in found):
@@ -33,9 +33,9 @@ def intervals_of(networks: Iterable[Network]) -> list[tuple[int, int]]:
 
 
 def held_in(ranges: Ranges, machine: Machine) -> Ranges:
-    """Return the addresses of `ranges` that a kubevip holds on this machine, of whichever instance.
+    """Return the addresses in `ranges` that any kubevip instance holds on this machine.
 
-    kube-proxy goes on serving all others: those that kube-vip still holds, and those of other nodes.
+    kube-proxy keeps serving all other addresses, including those that kube-vip still holds and those on other nodes.
     """
     held = {address for device in machine.interfaces for address in device.temporary}
     ordered = sorted(held, key=lambda address: (address.version, int(address)))
