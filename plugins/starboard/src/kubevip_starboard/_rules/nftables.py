@@ -1,17 +1,17 @@
-"""The table of nf_tables with the ranges: its parts, and whether an existing table is as wanted.
+"""Builds the nftables table that makes address ranges bypass kube-proxy, and the updates to that table.
 
-The table is called `kubevip_pools_INSTANCE`, of the family inet. It has
+The table is called `kubevip_pools_INSTANCE`, and belongs to the inet family. It contains:
 
-    set pools4, pools6             the ranges
-    chain prerouting, output       of the type nat, before kube-proxy: the destination of a packet to one of the ranges
-                                   becomes the address that it has already
+    set pools4, pools6          the ranges
+    chain prerouting, output    NAT chains that run before kube-proxy's. They DNAT a packet for one of the ranges
+                                to the destination that it already has.
 
-The kernel gives a connection one destination only. It asks all chains of the type nat in the order of their priority,
-those of iptables among them, until one has decided (nf_nat_inet_fn). So these rules keep kube-proxy's from choosing
-another address, in its iptables mode and in its nftables mode. Accepting the packet would not do that: it ends one
-chain, and the kernel asks the next one.
+The kernel applies DNAT only once per connection. It runs all NAT chains in priority order, including those of
+iptables, until a chain has set the destination (nf_nat_inet_fn). This no-op DNAT therefore stops kube-proxy from
+choosing another destination, in both its iptables mode and its nftables mode. Accepting the packet would not be
+enough, because that ends only one chain, and the kernel continues with the next chain.
 
-A saved copy of the table has no effect; `kubevip_netfilter.nftables_writer` says how.
+A saved and restored copy of the table has no effect; see `kubevip_netfilter.nftables_writer`.
 """
 
 from __future__ import annotations
