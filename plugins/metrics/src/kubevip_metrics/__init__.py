@@ -1,1 +1,1 @@
-"""Metrics for Prometheus, and probes for liveness and readiness, of a running kubevip."""
+"""Serves Prometheus metrics, and liveness and readiness probes, for a running kubevip."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class KubeVipNames:
-    """Counts kube-vip's counters, and translates the status. The name of a Lease is that of the group here."""
+    """Produces kube-vip's metrics from events and the status. The label `lease_name` is the group's name."""
 
     def __init__(self) -> None:
         self._transitions: Counter[str] = Counter()
@@ -41,7 +41,7 @@ class KubeVipNames:
         for name, is_leading in names.items():
             leader.add_metric((node, name), is_leading)
             transitions.add_metric((name,), self._transitions[name])
-        for name in tuple(self._transitions):  # in one step, as `notify` runs in another thread
+        for name in tuple(self._transitions):  # iterate over a copy, because `notify` runs in another thread
             if name not in names:
                 del self._transitions[name]
         yield leader

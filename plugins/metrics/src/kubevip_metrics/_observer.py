@@ -22,19 +22,20 @@ if TYPE_CHECKING:
 
     from kubevip import Event
 
-#: Seconds, from the takeover of a stopped node to that of an election by a Lease with kube-vip's times.
+#: Histogram buckets in seconds. They range from the failover after a clean shutdown to that of a Kubernetes Lease
+#: election with kube-vip's default timing.
 _BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.5, 1.0, 2.5, 5.0, 10.0, 20.0, 60.0)
 
-#: Writing so many samples takes some 10 ms.
+#: A scrape pauses after this many samples, which take about 10 ms to encode.
 _SAMPLES_AT_ONCE = 1000
 _PAUSE_SECONDS = 0.001
 
 
 class Metrics:
-    """The observer; `text` may be called in any thread, once at a time."""
+    """The observer that collects the metrics. Any thread may call `text`, but only one at a time."""
 
     def __init__(self, *, kube_vip_names: bool = False) -> None:
-        # Else each counter has a second series, which few systems read.
+        # Otherwise each counter gets an additional `_created` series, which few systems use.
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self._counted = CollectorRegistry()
         ProcessCollector(registry=self._counted)
@@ -82,7 +83,7 @@ class Metrics:
             (self._check_changes, ("fit", "unfit")),
         ):
             for value in values:
-                counter.labels(value)  # 0 is known from the start, so that a rate sees the first event
+                counter.labels(value)  # initialize the series to 0, so that rate() sees the first event
         self._kube_vip = KubeVipNames() if kube_vip_names else None
 
     def notify(self, event: Event) -> None:
@@ -109,12 +110,12 @@ class Metrics:
             self._kube_vip.notify(event)
 
     def text(self, status: Mapping[str, object], accept: str) -> tuple[bytes, str]:
-        """Return all metrics, and their content type, in the newest format that a header `Accept` names."""
+        """Return all metrics and their content type, in the newest format that the `Accept` header allows."""
         encode, content_type = choose_encoder(accept)
         return encode(_Scrape(self, status)), content_type
 
     def collect(self, answer: Mapping[str, object]) -> Iterator[Metric]:
-        """Yield all metrics: the state in the JSON status, and the counters."""
+        """Yield all metrics: those derived from the JSON status, and the event counters."""
         status = read_status(answer)
         yield from state_metrics(status)
         yield from self._counted.collect()
@@ -123,10 +124,10 @@ class Metrics:
 
 
 class _Scrape:
-    """A collector for prometheus_client, which accepts any object with `collect()`. Pauses now and then.
+    """A prometheus_client collector for one scrape, which sleeps briefly between batches of samples.
 
-    If a thread works for 100 ms without a pause, the whole process loses its real-time scheduling, which heartbeats
-    need on a busy machine.
+    If a thread runs for 100 ms without a pause, the whole process loses its real-time scheduling. Heartbeats need that
+    scheduling on a busy machine.
     """
 
     def __init__(self, metrics: Metrics, status: Mapping[str, object]) -> None:
@@ -144,15 +145,15 @@ class _Scrape:
 
 
 class Pages:
-    """Answers by path; `await status()` returns the JSON status."""
+    """The HTTP handler for metrics and probes. `await status()` returns the JSON status."""
 
     def __init__(self, metrics: Metrics, status: Callable[[], Awaitable[Mapping[str, object]]]) -> None:
         self._metrics = metrics
         self._status = status
-        self._scrapes = CapacityLimiter(1)  # however many clients there are, one thread works for them
+        self._scrapes = CapacityLimiter(1)  # all clients share one worker thread
 
     async def answer(self, request: Request) -> Answer:
-        """Return the page that is asked for, metrics in the newest format that the header `Accept` names."""
+        """Route a request by its path. The `Accept` header selects the format of the metrics."""
         match request.path:
             case "/metrics":
                 status = await self._status()
@@ -160,7 +161,7 @@ class Pages:
                     self._metrics.text, status, request.header("accept"), abandon_on_cancel=True, limiter=self._scrapes
                 )
                 return Answer(body=body, content_type=content_type)
-            case "/livez" | "/healthz":  # the second is kube-vip's
+            case "/livez" | "/healthz":  # /healthz is for compatibility with kube-vip
                 return Answer()
             case "/readyz":
                 reasons = [it.message for it in problems_of(await self._status()) if it.is_unready]

@@ -1,4 +1,4 @@
-"""Metrics of the current state, from the status alone."""
+"""Derives the metrics of the current state from the node's status."""
 
 from __future__ import annotations
 
@@ -45,29 +45,29 @@ class _Table(Generic[RowT]):
     labelled: Sequence[tuple[tuple[str, ...], RowT]]
 
     def expand(self, find: Callable[[RowT], Iterable[InnerT]]) -> _Table[InnerT]:
-        """Return the rows that `find` finds within each row."""
+        """Return a table of the child rows that `find` returns for each row. They inherit the row's labels."""
         return _Table(self.labels, [(values, inner) for values, row in self.labelled for inner in find(row)])
 
     def label(self, **texts: Callable[[RowT], str]) -> _Table[RowT]:
-        """Return the same rows with further labels, each with the function that reads its text."""
+        """Return the same rows with more labels. Each keyword maps a label to the function that reads its value."""
         labelled = [((*values, *[read(row) for read in texts.values()]), row) for values, row in self.labelled]
         return _Table((*self.labels, *texts), labelled)
 
     def gauge(self, name: str, documentation: str, value: Callable[[RowT], float | None]) -> Metric:
-        """Return a gauge; a row without the value has no sample."""
+        """Return a gauge. A row whose value is None has no sample."""
         return self._fill(GaugeMetricFamily(name, documentation, labels=self.labels), value)
 
     def counter(self, name: str, documentation: str, value: Callable[[RowT], float | None]) -> Metric:
-        """Return a counter, whose samples are called `name` with "_total"."""
+        """Return a counter. Its samples are named `name` plus "_total"."""
         return self._fill(CounterMetricFamily(name, documentation, labels=self.labels), value)
 
     def info(self, name: str, documentation: str, label: str, read: Callable[[RowT], str | None]) -> Metric:
-        """Return a gauge of 1 with a further label, for the rows that have its text."""
+        """Return an info metric: a gauge of 1 with the extra `label`, for each row where `read` returns a value."""
         texts = self.expand(lambda row: [text] if (text := read(row)) else [])
         return texts.label(**{label: str}).gauge(name, documentation, lambda _: 1)
 
     def counter_by_code(self, name: str, documentation: str, counts: Callable[[RowT], Mapping[str, int]]) -> Metric:
-        """Return a counter with the further label "code", from each row's mapping of codes to counts."""
+        """Return a counter with the extra label "code", from each row's mapping of codes to counts."""
         codes = self.expand(lambda row: counts(row).items()).label(code=lambda it: it[0])
         return codes.counter(name, documentation, lambda it: it[1])
 
@@ -88,7 +88,7 @@ class _Table(Generic[RowT]):
 
 
 def state_metrics(status: Status) -> Iterator[Metric]:
-    """Yield all metrics of the state; a value that the status leaves open has no sample."""
+    """Yield all metrics of the current state. A value that is unknown in the status has no sample."""
     node = _Table((), [((), status)])
     elections = node.expand(lambda it: it.elections).label(election=lambda it: it.name)
     yield from _node(node)
@@ -311,7 +311,7 @@ def _backends(table: _Table[BackendRow]) -> Iterator[Metric]:
 
 
 def _requests(kind: str, requests: _Table[RequestsRow]) -> Iterator[Metric]:
-    """Yield the HTTP requests of listeners, routes or backends."""
+    """Yield the HTTP request metrics of listeners, routes or backends."""
     yield requests.counter_by_code(
         f"kubevip_{kind}_http_requests",
         f"HTTP requests that a {kind} has answered, by the class of the status: 1xx to 5xx.",
@@ -338,7 +338,7 @@ def _certificates(table: _Table[CertificateRow]) -> Iterator[Metric]:
 
 def _services(node: _Table[Status]) -> Iterator[Metric]:
     def details(kind: str) -> _Table[ServiceDetail]:
-        """Return the own status of each service of a kind, labelled with the service's name."""
+        """Return the detailed status of each service of `kind`, labelled with the service's name."""
         services = node.expand(lambda it: [row for row in it.services if row.kind == kind])
         return services.label(**{kind: attrgetter("name")}).expand(lambda it: [read_row(ServiceDetail, it.detail)])
 

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Count events, and answer requests, until left."""
+    """Open the observer, which counts events and serves the metrics."""
     from anyio import to_thread
 
-    # The observer's libraries take a tenth of a second, in which the event loop would renew no lease.
+    # Import in a thread, because the import takes about 100 ms and would delay lease renewals in the event loop.
     await to_thread.run_sync(import_module, "kubevip_metrics._observer")
     from kubevip_metrics._observer import Metrics, Pages
     from kubevip_observing.server import serving
@@ -33,7 +33,7 @@ async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Obse
 
 
 def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
-    """Say where metrics are, and which port has to be open for them."""
+    """Describe the metrics URL, and the firewall port that it needs."""
     lines = (f"serves metrics at http://{config.listen}/metrics",)
     if config.address.is_loopback:
         return Description(lines=lines)
@@ -43,7 +43,7 @@ def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
 
 
 async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Check whether the port is free, unless a daemon runs, which reports that itself."""
+    """Check whether the port is free. Skip the check if a daemon is running, because it reports that itself."""
     from kubevip_observing.server import examine_port
 
     return [await examine_port(str(config.address), config.port)] if outlook.status is None else []
