@@ -1,1 +1,1 @@
-"""Health checks that move an address with its service: tcp, http, process; a plugin of kubevip."""
+"""A kubevip plugin with the health checks tcp, http and process, which fail over when a local service fails."""

@@ -1,4 +1,4 @@
-"""The keys of the checks `tcp`, `http` and `process`."""
+"""Configuration of the checks `tcp`, `http` and `process`."""
 
 from __future__ import annotations
 

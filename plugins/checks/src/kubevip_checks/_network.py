@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kubevip import Target
     from kubevip_checks._config import HttpConfig, TcpConfig
 
-#: A probe reads so many bytes at most, and nothing of the body.
+#: The maximum number of bytes that a probe reads. A probe does not wait for the response body.
 HEAD_LIMIT = 65536
 _NO_ANSWER = "the connection ended without an answer"
 
@@ -40,7 +40,7 @@ class TcpCheck:
 
 
 class HttpCheck:
-    """Passes while a request gets a good status."""
+    """Passes while a GET request returns an accepted status code."""
 
     def __init__(self, config: HttpConfig) -> None:
         self._config = config
@@ -48,11 +48,11 @@ class HttpCheck:
         self._context: ssl.SSLContext | None = None
 
     async def probe(self, target: Target) -> CheckResult:
-        """Send a request, and judge the status of the answer."""
+        """Send a request, and check the status code of the response."""
         try:
             reply = await self._fetch()
         except (OSError, BrokenResourceError, EndOfStream) as error:
-            self._context = None  # the next probe reads `caFile` again: it may have been renewed
+            self._context = None  # the next probe reloads `caFile`, which may have been rotated
             problem = _explain(error)
         else:
             if (status := reply.status) is None:

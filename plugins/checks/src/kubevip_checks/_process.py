@@ -1,4 +1,4 @@
-"""The check `process`. The kernel reports the end of the process (pidfd_open(2)), so no interval delays a takeover."""
+"""The check `process`. The kernel reports the exit at once (pidfd_open(2)), so a failover waits for no polling."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from kubevip import Target
     from kubevip_checks._config import ProcessConfig
 
-#: The kernel keeps so many bytes of a process's name (TASK_COMM_LEN, less its terminator).
+#: The kernel truncates a process name to this many bytes (TASK_COMM_LEN minus the terminator).
 NAME_BYTES = 15
 
-#: How often a process is looked at where the kernel (before 5.3) or this build of Python has no pidfd.
+#: The polling interval if the kernel (before 5.3) or this Python build does not support pidfd.
 POLL_SECONDS = 0.05
 
 
@@ -28,15 +28,15 @@ class _NotRunning(Exception):
 
 
 class ProcessCheck:
-    """Passes while a process of the name runs, or the process that the pid file names."""
+    """Passes while a process with the configured name, or the process in the PID file, is running."""
 
     def __init__(self, config: ProcessConfig) -> None:
         self._config = config
         self._name = os.fsencode(config.name)[:NAME_BYTES]
-        self._found: list[int] = []  # by the last search; there is no new one while any of them runs
+        self._found: list[int] = []  # PIDs from the last scan of /proc, reused while any of them runs
 
     async def probe(self, target: Target) -> CheckResult:
-        """Look for the process; a good result goes stale when it ends."""
+        """Look for the process. A passing result becomes stale as soon as the process exits."""
         try:
             pid = await in_background(self._find_pid)
         except _NotRunning as error:
@@ -68,7 +68,7 @@ def _read_pid_file(path: Path) -> int:
 
 
 def _name_of(pid: int) -> bytes | None:
-    """Return the name of a process; None if it has ended, even if its parent has not reaped it yet."""
+    """Return the name of a process, or None if it has exited or is a zombie."""
     try:
         before, _, after = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")  # proc_pid_stat(5)
     except OSError:
@@ -80,7 +80,7 @@ async def _wait_for_end(pid: int) -> None:
     if sys.platform == "linux":
         try:
             descriptor = os.pidfd_open(pid)
-        except (OSError, AttributeError):  # it has just ended, or there is no pidfd
+        except (OSError, AttributeError):  # the process has just exited, or pidfd is unsupported
             while _name_of(pid) is not None:
                 await sleep(POLL_SECONDS)
             return

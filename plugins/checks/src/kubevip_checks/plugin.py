@@ -1,4 +1,4 @@
-"""The health checks "tcp", "http" and "process", by which an address follows a service of the node."""
+"""Registers the health checks "tcp", "http" and "process", which keep an address on a node whose service works."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_network_check(config: TcpConfig | HttpConfig, host: Host) -> AsyncGenerator[Check]:
-    """Open the check of a port."""
+    """Open a `tcp` or `http` check."""
     from anyio import to_thread
 
-    await to_thread.run_sync(import_module, "kubevip_checks._network")  # no heartbeat waits for the import
+    await to_thread.run_sync(import_module, "kubevip_checks._network")  # in a thread, so heartbeats are not delayed
     from kubevip_checks._network import HttpCheck, TcpCheck
 
     yield TcpCheck(config) if isinstance(config, TcpConfig) else HttpCheck(config)
@@ -29,14 +29,14 @@ async def open_network_check(config: TcpConfig | HttpConfig, host: Host) -> Asyn
 
 @asynccontextmanager
 async def open_process_check(config: ProcessConfig, host: Host) -> AsyncGenerator[Check]:
-    """Open the check of a process."""
+    """Open a `process` check."""
     from kubevip_checks._process import ProcessCheck
 
     yield ProcessCheck(config)
 
 
 def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> Description:
-    """Describe the check, and refuse to ask a virtual IP."""
+    """Describe the check, and report an error if its address is a virtual IP."""
     if isinstance(config, TcpConfig):
         line = f"a connection to {show_server(config)}"
     else:
