@@ -1,1 +1,1 @@
-"""Posts to a URL when a node gains or loses a group; an observer of kubevip."""
+"""A kubevip observer that posts to a URL when a node gains or loses a group of virtual IPs."""

@@ -1,4 +1,4 @@
-"""The keys of the observer `webhook`."""
+"""Configuration of the observer `webhook`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 
 
 def _check_url(_: object, __: object, url: str) -> None:
-    """Refuse a bad URL without repeating it: its path is often a secret."""
+    """Reject an invalid URL. The error does not quote the URL, because its path is often a secret."""
     try:
         parts = urlsplit(url)
         is_good = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0

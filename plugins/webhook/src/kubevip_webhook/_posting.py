@@ -1,4 +1,4 @@
-"""Posts changes as JSON. urllib does it in a thread, and honours `https_proxy` and `no_proxy`."""
+"""Posts group changes as JSON. It runs urllib in a thread, which honours `https_proxy` and `no_proxy`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kubevip_observing.changes import Change
     from kubevip_webhook._config import WebhookConfig
 
-#: The pause before each attempt.
+#: The delay before each attempt.
 PAUSES_SECONDS = (0.0, 1.0, 4.0)
 
 TOKEN_LIMIT = 8192
@@ -37,7 +37,7 @@ _VERBS = {
 
 
 def describe_change(change: Change, host: Host) -> dict[str, object]:
-    """Return the body of a request. Chat services show its `text`."""
+    """Return the JSON body for a change. Chat services display its field `text`."""
     state = change.state
     text = f"{host.node_name} {_VERBS[change.event]} {change.group} ({_list_some(state.addresses)})"
     return {
@@ -58,7 +58,7 @@ def _list_some(addresses: tuple[str, ...]) -> str:
 
 
 class Webhook:
-    """One URL."""
+    """Delivers group changes to one webhook URL."""
 
     def __init__(self, config: WebhookConfig, host: Host) -> None:
         self._config = config
@@ -66,9 +66,9 @@ class Webhook:
         self._opener: OpenerDirector | None = None
 
     async def deliver(self, change: Change) -> None:
-        """Post `change` if it is of interest; try again while the server is away or overloaded.
+        """Post `change` if its event is configured. Retry after network errors, timeouts, and status 429 or 5xx.
 
-        :raises DeliveryError: when the server refuses it, or all attempts have failed.
+        :raises DeliveryError: the server rejected the request, or all attempts failed.
         """
         if change.event not in self._config.events:
             return
@@ -81,7 +81,7 @@ class Webhook:
                 try:
                     status = await to_thread.run_sync(self._post, body, abandon_on_cancel=True)
                 except (OSError, HTTPException) as error:
-                    # the next attempt reads the authorities again
+                    # Drop the opener, so that the next attempt reloads the CA certificates.
                     problem = _explain(error)
                     self._opener = None
                     continue
@@ -93,7 +93,7 @@ class Webhook:
         raise DeliveryError(f"{self._config.server}: {problem}")
 
     def _post(self, body: bytes) -> int:
-        """Send one request and return its status; the body of the answer is not read."""
+        """Send one request, and return the status code without reading the response body."""
         headers = {"Content-Type": "application/json", "User-Agent": "kubevip"}
         if self._config.token_file is not None:
             headers["Authorization"] = f"Bearer {read_token(self._config.token_file)}"
@@ -102,7 +102,7 @@ class Webhook:
             return int(answer.status)
 
     def _make_opener(self) -> OpenerDirector:
-        """Return an opener that follows no redirect: that would send the token elsewhere."""
+        """Return an opener that does not follow redirects, because a redirect could leak the token."""
         opener = OpenerDirector()
         opener.add_handler(ProxyHandler())
         opener.add_handler(HTTPHandler())
@@ -127,7 +127,7 @@ def _explain(error: BaseException | str) -> str:
 def read_token(path: Path) -> str:
     """Return the token in the first line of a file.
 
-    :raises DeliveryError: when there is none.
+    :raises DeliveryError: when the first line is not a valid token.
     :raises OSError: when the file cannot be read.
     """
     with path.open(encoding="ascii", errors="replace") as file:

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Post each change of a group, until left."""
+    """Open the observer, which posts each state change of a group."""
     from anyio import to_thread
 
-    await to_thread.run_sync(import_module, "kubevip_webhook._posting")  # no heartbeat waits for the import
+    await to_thread.run_sync(import_module, "kubevip_webhook._posting")  # in a thread, so heartbeats are not delayed
     from kubevip_observing.changes import GroupChanges
     from kubevip_webhook._posting import Webhook
 
@@ -31,7 +31,7 @@ async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Obse
 
 
 def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
-    """Describe the changes that are posted, and their server; try the files."""
+    """Describe which events are posted to which server, and validate the token and CA files."""
     from kubevip_webhook._posting import read_token
 
     problems = outlook.try_file("tokenFile", config.token_file, read_token)
