@@ -1,1 +1,1 @@
-"""The command `kubevip listen`: shows which machines claim which addresses on a segment."""
+"""The command `kubevip listen`, which shows which machines claim which IP addresses on a network segment."""

@@ -1,4 +1,4 @@
-"""Captures the frames of ARP, neighbour discovery and VRRP on one device; the kernel leaves out all others."""
+"""Captures ARP, neighbour discovery and VRRP frames on one interface. A BPF filter drops all other frames."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ _HALF = 0x28
 _BYTE = 0x30
 _IF_EQUAL = 0x15
 _RETURN = 0x06
-#: Classic BPF: an operation, how many to skip if its test holds and if not, and its operand.
+#: A classic BPF program. Each instruction is (opcode, jump if true, jump if false, operand).
 _FILTER = (
-    (_WORD, 0, 0, 0xFFFFF030),  # whether the frame has a VLAN tag: that is another segment
+    (_WORD, 0, 0, 0xFFFFF030),  # has a VLAN tag? Tagged frames belong to another segment
     (_IF_EQUAL, 0, 13, 0),
     (_HALF, 0, 0, 12),
     (_IF_EQUAL, 10, 0, 0x0806),  # ARP
@@ -48,16 +48,16 @@ _FILTER = (
     (_IF_EQUAL, 0, 4, 58),  # ICMPv6
     (_BYTE, 0, 0, 54),
     (_IF_EQUAL, 1, 0, 135),  # a neighbour solicitation
-    (_IF_EQUAL, 0, 1, 136),  # an advertisement
+    (_IF_EQUAL, 0, 1, 136),  # a neighbour advertisement
     (_RETURN, 0, 0, _LONGEST_BYTES),
     (_RETURN, 0, 0, 0),
 )
 
 
 def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[Frame]:
-    """Yield the frames of a device for some time, this machine's own included; ask for some addresses meanwhile.
+    """Yield an interface's frames for `seconds`, including outgoing ones, while probing the addresses in `ask`.
 
-    :raises KubevipError: when the device is missing, is no Ethernet, or fails.
+    :raises KubevipError: the interface is missing, is not Ethernet, or fails.
     """
     try:
         with (
@@ -81,7 +81,8 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
                 if now >= ask_at:
                     ask_at = now + _ASK_EVERY_SECONDS
                     for probe in probes:
-                        sender.sendto(probe, (device, 0))  # another socket, so that the first one hears it
+                        # Use a second socket, so that the receiver captures the probe.
+                        sender.sendto(probe, (device, 0))
                 receiver.settimeout(min(ask_at, end) - now)
                 try:
                     data = receiver.recv(_LONGEST_BYTES)

@@ -1,4 +1,4 @@
-"""Runs `kubevip listen`: prints the changes on a segment as they come, and a summary at the end."""
+"""Runs `kubevip listen`: prints changes on a network segment as they happen, and a summary at the end."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
 
-_LAST_SECOND = 1 << 35  # a broken capture file may name any time
+_LAST_SECOND = 1 << 35  # a corrupt capture file may contain any timestamp
 
 
 def listen(options: argparse.Namespace) -> int:
-    """Listen or read as the options say; return 1 if two machines claim one address.
+    """Capture live traffic or read a capture file. Return exit status 1 if two machines claim one address.
 
-    :raises KubevipError: when the device or a file cannot be used.
+    :raises KubevipError: the interface or a file cannot be used.
     """
     if options.read is not None and (options.ask or options.interface or options.write):
         raise KubevipError("--read takes no ADDRESS, --interface or --write")

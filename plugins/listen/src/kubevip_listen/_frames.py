@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_listen._segment import Verb
 
-Frame = Any  # Any, here and below: scapy makes its fields at run time
+Frame = Any  # Any, here and below, because scapy creates its fields at run time
 _arch: Any = scapy.arch
 _conf: Any = scapy.config.conf
 _l2: Any = scapy.layers.l2
@@ -38,21 +38,21 @@ _ARP_REPLY = 2
 _ETHERNET = 1
 _BROADCAST = "ff:ff:ff:ff:ff:ff"
 
-logging.getLogger("scapy").setLevel(logging.ERROR)  # it warns of every odd frame
+logging.getLogger("scapy").setLevel(logging.ERROR)  # scapy warns about every unusual frame
 
 
 def dissect(data: bytes, time: float) -> Frame:
-    """Return the Ethernet frame in some bytes, which have at least its header."""
+    """Parse an Ethernet frame. `data` must contain at least the Ethernet header."""
     frame = _l2.Ether(data)
     frame.time = time
     return frame
 
 
 def read_frame(frame: Frame) -> Claim | Advert | None:
-    """Return the claim or advert in a frame; None for any other frame, and for a broken one."""
+    """Return the address claim or VRRP advertisement in a frame, or None for other or malformed frames."""
     time = float(frame.time)
     sender = frame.fields.get("src", "")
-    sender = sender[:6].hex(":") if isinstance(sender, bytes) else sender  # bytes: captured on the device "any"
+    sender = sender[:6].hex(":") if isinstance(sender, bytes) else sender  # bytes if captured on the interface "any"
     try:
         if arp := frame.getlayer(_l2.ARP):
             if arp.op != _ARP_REPLY and arp.psrc != arp.pdst:
@@ -68,7 +68,7 @@ def read_frame(frame: Frame) -> Claim | Advert | None:
             return Claim(time=time, address=answer.tgt, hardware_address=option.lladdr if option else sender, verb=verb)
         elif advert := frame.getlayer(_vrrp.VRRPv3) or frame.getlayer(_vrrp.VRRP):
             return _read_advert(advert, time, sender)
-    except ValueError:  # an address of another kind or length
+    except ValueError:  # an unexpected address type or length
         pass
     return None
 
@@ -93,20 +93,21 @@ def _read_advert(advert: Frame, time: float, sender: str) -> Advert | None:
 
 
 def find_device(address: IPAddress | None) -> str:
-    """Return the device by which this machine reaches an address; without one, that of its default route."""
+    """Return the interface that routes to `address`, or that of the default route if `address` is None."""
     if address is not None:
         routes = _conf.route if address.version == 4 else _conf.route6
-        neighbour = type(address)(int(address) ^ 1)  # the route to the address itself is "lo" on its holder
+        neighbour = type(address)(int(address) ^ 1)  # on its holder, the address itself is routed via "lo"
         return str(routes.route(str(neighbour), verbose=0)[0])
     return str(_conf.iface)
 
 
 def make_probe(device: str, hardware_address: str, address: IPAddress) -> bytes:
-    """Return a frame that asks who has an address.
+    """Return an ARP request or neighbour solicitation for `address`.
 
-    It comes from an address of the device, because a probe from none would look like a rival's claim (RFC 5227 2.1.1).
+    The source is an address of the interface, because a probe from the unspecified address would look like another host
+    that is about to claim the address (RFC 5227 2.1.1).
 
-    :raises KubevipError: when the device has no such address.
+    :raises KubevipError: the interface has no usable source address.
     """
     if address.version == 4:
         source = _arch.get_if_addr(device)
@@ -129,7 +130,7 @@ def make_probe(device: str, hardware_address: str, address: IPAddress) -> bytes:
 def read_capture(path: Path) -> Iterator[Frame]:
     """Yield the frames of a capture file.
 
-    :raises KubevipError: when it is none, or cannot be read.
+    :raises KubevipError: the file is unreadable, or is not a capture file.
     """
     try:
         with path.open("rb") as file:
@@ -142,16 +143,16 @@ def read_capture(path: Path) -> Iterator[Frame]:
 
 @contextmanager
 def writing_capture(path: Path) -> Generator[Callable[[Frame], None]]:
-    """Yield a function that saves a frame. Only this user may read a new file: adverts show their passwords.
+    """Yield a function that saves a frame. A new file gets mode 0600, because VRRP frames contain passwords.
 
-    :raises KubevipError: when it cannot be written.
+    :raises KubevipError: the file cannot be written.
     """
     try:
         with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             writer = _utils.PcapWriter(file, linktype=_ETHERNET, sync=True)
             writer.write_header(None)
             yield writer.write
-    except BrokenPipeError:  # of the terminal's reader
+    except BrokenPipeError:  # from standard output, not from the capture file
         raise
     except OSError as error:
         raise KubevipError(f"{path}: {error.strerror}") from error

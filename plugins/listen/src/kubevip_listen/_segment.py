@@ -1,4 +1,4 @@
-"""Remembers the claims and adverts of a segment, and finds two machines with one address. No input or output."""
+"""Tracks the address claims and VRRP advertisements on a network segment, and detects conflicts. No I/O."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ if TYPE_CHECKING:
 
 Verb = Literal["asks", "answers", "announces"]
 
-#: A machine that claims an address again so soon after another one did has not handed it over.
+#: If a machine repeats its claim within this time, and another machine claimed the address in between, that is a
+#: conflict and not a failover.
 _RIVALRY_SECONDS = 3.0
-#: Two answers belong to one probe only if they are so close together.
+#: Two replies count as replies to the same probe only if they arrive within this time.
 _ANSWERS_SECONDS = 0.5
 MOST_ADDRESSES = 65_536
 _MOST_CLAIMANTS = 8
@@ -22,7 +23,7 @@ MOST_ROUTERS = 1024
 
 @frozen(kw_only=True)
 class Claim:
-    """An ARP or neighbour discovery message about an address. One that `asks` only wants to know who has it."""
+    """An ARP or neighbour discovery message about an address. The verb "asks" marks a query, which claims nothing."""
 
     time: float
     address: str
@@ -32,7 +33,7 @@ class Claim:
 
 @frozen(kw_only=True)
 class Advert:
-    """A VRRP advert; `password` is only compared, and never shown."""
+    """A VRRP advertisement. `password` is only compared, and never shown."""
 
     time: float
     source: str
@@ -54,7 +55,7 @@ class Advert:
         )
 
     def find_differences(self, other: Advert) -> list[str]:
-        """Return the fields for which keepalived would ignore the other advert."""
+        """Return the names of the differing fields that would make keepalived ignore the other advertisement."""
         pairs = {
             "id": (self.router_id, other.router_id),
             "version": (self.version, other.version),
@@ -68,7 +69,7 @@ class Advert:
 
 @define
 class Claimant:
-    """A machine that claims an address: how often, and when last."""
+    """A machine that claims an address, with its message counts and the time of its last claim."""
 
     answers: int = 0
     announcements: int = 0
@@ -77,7 +78,7 @@ class Claimant:
 
 @define
 class Router:
-    """A VRRP router: its newest advert, how many it sent, and since when without a pause."""
+    """A VRRP router: its latest advertisement, when it began to advertise continuously, and its message count."""
 
     advert: Advert
     since: float
@@ -86,7 +87,10 @@ class Router:
 
 @frozen(kw_only=True)
 class Conflict:
-    """Two machines that claim the same at once: an address, or a VRRP router. `differing` names fields of adverts."""
+    """Two machines that claim the same address or VRRP router at the same time.
+
+    `differing` names the fields in which their VRRP advertisements differ.
+    """
 
     subject: str
     machines: tuple[str, ...]
@@ -98,15 +102,15 @@ class Conflict:
 
 
 class Segment:
-    """The claims and adverts heard on a segment. `dropped` counts the messages that the tables had no room for."""
+    """The claims and VRRP advertisements seen on a segment. `dropped` counts messages lost to full tables."""
 
     def __init__(self) -> None:
         self.claimants: dict[str, dict[str, Claimant]] = {}
-        """By address, then by hardware address; the newest is last."""
+        """The claimants by IP address, then by MAC address. The most recent claimant is last."""
         self.routers: dict[tuple[int, str], Router] = {}
         self.conflicts: dict[Conflict, None] = {}
         self.dropped = 0
-        self._answers: dict[str, Claim] = {}  # to the newest probe for each address
+        self._answers: dict[str, Claim] = {}  # the first reply to the latest probe for each address
 
     def hear(self, heard: Claim | Advert) -> Iterator[str]:
         """Record a message; yield a line for each new claimant, router or conflict."""
@@ -160,7 +164,7 @@ class Segment:
             is_same = rival.router_id == advert.router_id and (":" in rival.source) == (":" in advert.source)
             if rival.source == advert.source or not (is_same or set(rival.addresses) & set(advert.addresses)):
                 continue
-            # At a takeover each sends an advert or two after the other's first.
+            # During a normal failover, the two routers overlap for one or two advertisements.
             together = min(rival.time, advert.time) - max(other.since, router.since)
             if advert.priority and _is_advertising(rival, advert.time) and together >= 1.5 * advert.interval_seconds:
                 first, second = sorted((rival, advert), key=lambda it: it.source)

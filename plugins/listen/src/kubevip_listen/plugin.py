@@ -1,4 +1,4 @@
-"""The command `kubevip listen`. scapy is imported only when the command runs, so never by a daemon."""
+"""Registers the command `kubevip listen`. Only running the command imports scapy, so the daemon never does."""
 
 from __future__ import annotations
 
