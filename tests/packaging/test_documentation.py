@@ -119,7 +119,7 @@ def test_every_key_without_a_table_is_documented(cls: type[Any]) -> None:
     assert (
         keys_of(cls)
         - code_words("docs/reference/configuration/file.md")
-        - code_words("docs/reference/configuration/original.md")
+        - code_words("docs/reference/configuration/original-keys.md")
         == set()
     )
 

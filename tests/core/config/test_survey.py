@@ -8,11 +8,11 @@ import pytest
 from attrs import field, frozen
 
 from kubevip import Description, Interface, Kind, Machine, Outlook, Place, Port, Problem, Provider, Severity
-from kubevip import __version__ as version
 from kubevip._config.options import Options
 from kubevip._config.survey import Survey, survey
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
+from kubevip._version import CORE_VERSION
 from kubevip.errors import ConfigError
 from kubevip_source_file.plugin import FILE
 
@@ -250,5 +250,5 @@ def test_survey_tells_all_problems_when_the_text_has_some(config: Path) -> None:
     ]
 
 
-def test_core_plugin_has_the_version_of_kubevip() -> None:
-    assert built_in().version == version
+def test_core_plugin_has_the_version_of_its_distribution() -> None:
+    assert (built_in().distribution, built_in().version) == ("kubevip-core", CORE_VERSION)
