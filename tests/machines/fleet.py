@@ -144,7 +144,8 @@ def build_released_package(folder):
     """Return the Debian package of the last release, built by that release's own tools."""
     commit = re.search(r"^RELEASED := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
     subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=folder, check=True)
-    subprocess.run(["make", "deb"], cwd=folder, check=True)
+    (folder / ".venv").symlink_to(ROOT / ".venv")
+    subprocess.run("tools/wheels dist >/dev/null && tools/deb/build dist", shell=True, cwd=folder, check=True)
     return only(folder / "dist", "*.deb")
 
 

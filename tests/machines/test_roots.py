@@ -16,7 +16,7 @@ pytestmark = pytest.mark.packaging
 WITH_OPENRC = """
 mount -t proc none /proc
 mkdir -p /run/openrc /etc/kubevip
-touch /run/openrc/softlevel
+(cd /run/openrc; touch softlevel; mkdir -p daemons exclusive options started starting stopping) # as after a boot
 echo 'rc_need=!net' >>/etc/rc.conf
 ip link add d0 up type veth peer name d1
 ip link set d1 up
@@ -50,11 +50,11 @@ def test_deb_fails_over_on_another_debian(release, package, tmp_path):
     run("chroot", root, "dpkg", "--install", package.name)
     assert fail_over(root, "/usr/bin/kubevip")["fence"] == "nft"
     variables = {it.partition("=")[0] for it in (root / "tmp/env").read_text().splitlines()}
-    assert {it for it in variables if not it.startswith("KUBEVIP_")} <= {"PATH", "PWD"}
+    assert {it for it in variables if not it.startswith("KUBEVIP_")} <= {"PATH", "PWD", "LC_CTYPE"}  # PEP 538
 
 
 def test_openrc_starts_upgrades_and_stops_the_archive(packages, later_packages, tmp_path):
-    root = make_root(tmp_path / "root", "bookworm", "--include=openrc,iproute2")
+    root = make_root(tmp_path / "root", "bookworm", "--include=openrc,iproute2,mount")
     run("cp", only(packages, "*-linux-*"), root)
     run("cp", only(later_packages, "*-linux-*"), root / "later.tar.gz")
     unpack, _, start = documented("Any other Linux")
