@@ -109,7 +109,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
 
 def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
     fleet.offer(released_package)
-    fleet.at_desk("rm -r keys\n" + with_slow_timing("\n".join(documented("Three machines"))))
+    fleet.at_desk("rm -rf keys\n" + with_slow_timing("\n".join(documented("Three machines"))))
     fleet.wait_for_three_members()
     for node in NODES:
         fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)
