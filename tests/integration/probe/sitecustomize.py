@@ -11,7 +11,7 @@ import re
 import signal
 
 #: The attributes of settings that traffic changes: counters and caches.
-IGNORED = {"tally", "_by_host", "_by_routes", "__weakref__"}
+IGNORED = {"response_counts", "_by_host", "_by_routes", "__weakref__"}
 
 #: Workers pass connections to Envoy at a random port of this address.
 ENVOY = "127.0.0.1:"
@@ -49,13 +49,13 @@ def find_settings():
             yield f"{name} admits", [it._admission._source_ranges, it._admission._proxies]
             targets = [target for target in it.backends._targets if not target.key.startswith(ENVOY)]
             yield f"{name} balances", {target.key: target.weight for target in targets}
-        elif "Checker" in classes and it._asked:
-            yield f"check of {sorted(it._asked)}", it._settings
+        elif "Checker" in classes and it._backends:
+            yield f"check of {sorted(it._backends)}", it._settings
         elif "ServiceTask" in classes and it.service is not None:
             config = it._instance.config
-            yield it._what, config
+            yield it._label, config
             if type(kept := getattr(it.service, "_config", None)) is type(config):
-                yield f"{it._what} keeps", kept
+                yield f"{it._label} keeps", kept
 
 
 def write_settings(*_):
