@@ -62,12 +62,12 @@ class RunningApp:
     """A node that runs."""
 
     _desired: Latest[Desired] = field(alias="desired")
-    _store: StatusStore = field(alias="board")
+    _board: StatusStore = field(alias="board")
     _sources: Sources = field(alias="sources")
 
     def status(self) -> Snapshot:
         """Return the current status of all items."""
-        return self._store.snapshot()
+        return self._board.snapshot()
 
     def set(self, desired: Desired) -> None:
         """Replace the desired state."""
@@ -83,7 +83,7 @@ class RunningApp:
         :raises AssertionError: with the last status, when `test` accepts none within `seconds`.
         """
         with move_on_after(seconds):
-            return await self._store.published.wait_until(test)
+            return await self._board.published.wait_until(test)
         raise AssertionError(f"not within {seconds:g} s: {self.status()}")
 
 
