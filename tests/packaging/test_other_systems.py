@@ -16,9 +16,10 @@ pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[2]
 
 OTHER_SYSTEM = """
-import os, select, socket, sys
+import os, select, selectors, socket, sys
 
 sys.platform = "darwin"
+selectors.DefaultSelector = selectors.PollSelector  # it has chosen epoll at its import
 for module, names in {
     socket: ("AF_NETLINK", "AF_PACKET", "SO_PEERCRED", "SO_BINDTODEVICE", "IP_FREEBIND", "IP_TRANSPARENT",
              "TCP_USER_TIMEOUT", "SOCK_CLOEXEC", "SOCK_NONBLOCK", "NETLINK_ROUTE", "PACKET_OUTGOING"),
