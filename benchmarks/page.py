@@ -96,5 +96,5 @@ if __name__ == "__main__":
     sys.setswitchinterval(SWITCH_SECONDS)
     # else the status is worked out once a second at most
     _site.FRESH_SECONDS = 0.0
-    _site.SHARE = 1.0
+    _site.MAX_TIME_FRACTION = 1.0
     publish(anyio.run(measure, options.count, options.rounds), options.json)

@@ -11,10 +11,10 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 from kubevip import Event
 from kubevip._cli.status import degraded
 from kubevip.status import HistoryRow, read_status
-from kubevip_web._facts.history import MOST_SAMPLES, MOST_TAKEOVERS, History, Led, Takeover, counted
-from kubevip_web._facts.overview import FEW_ROWS, Filter, Overview, overview
-from kubevip_web._facts.report import Report, packed, report_of, unpacked
-from kubevip_web._facts.words import millis, moment, span
+from kubevip_web._facts.history import MAX_FAILOVERS, MAX_SAMPLES, Failover, History, Holding, count_failovers
+from kubevip_web._facts.overview import DEFAULT_ROWS, Filter, Overview, overview
+from kubevip_web._facts.report import Report, decode_report, encode_report, report_of
+from kubevip_web._facts.words import format_duration, format_milliseconds, format_time
 
 
 def event(name: str, **fields: object) -> Event:
@@ -24,7 +24,7 @@ def event(name: str, **fields: object) -> Event:
 def seen(said: Any, *others: Report, words: str = "", history: History | None = None) -> Overview:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
     said = read_status(said)
-    return overview(said, report_of(said, past), others, past.led, past.takeovers, Filter(words=words))
+    return overview(said, report_of(said, past), others, past.holdings, past.failovers, Filter(words=words))
 
 
 def test_replicas_are_no_problem_beside_an_expected_primary() -> None:
@@ -90,8 +90,8 @@ def test_good_order_is_no_problem() -> None:
     ("quorum", "is_last"), [("2/3", True), ("3/4", True), ("4/5", False), ("1/3", False), ("", False)]
 )
 def test_silent_member_is_a_risk_when_no_other_can_be_spared(quorum: str, is_last: bool) -> None:
-    silent = election(member("n1"), member("n2", state="unreachable"), quorum=quorum)
-    (problem,) = seen(status(elections=[silent])).problems
+    unreachable = election(member("n1"), member("n2", state="unreachable"), quorum=quorum)
+    (problem,) = seen(status(elections=[unreachable])).problems
     assert ("loses the quorum" in problem.remedy) is is_last
 
 
@@ -117,7 +117,7 @@ def test_troubled_rows_come_first_and_the_rest_is_counted() -> None:
     vips = [vip(number, "n1" if number != 700 else None) for number in range(1000)]
     table = seen(status(vips=vips)).addresses
     assert [it.name for it in table.rows[:3]] == ["vip700", "vip0", "vip1"]
-    assert (len(table.rows), table.fitting, table.all) == (FEW_ROWS, 1000, 1000)
+    assert (len(table.rows), table.matching, table.all) == (DEFAULT_ROWS, 1000, 1000)
 
 
 def test_filter_finds_rows_by_all_of_its_words() -> None:
@@ -142,33 +142,33 @@ def test_holder_of_another_node_is_known_since_it_was_seen() -> None:
 
 
 def test_page_shows_what_other_nodes_say_of_themselves() -> None:
-    """Since when and why n2 holds an address, its load balancers, its takeovers and its problems."""
+    """Since when and why n2 holds an address, its load balancers, its failovers and its problems."""
     there = status(
         node="n2", vips=[{**vip(), "holder": "n2"}], listeners=[listener(0, [backend(**DOWN)], connections=5)]
     )
     first = HistoryRow(time=NOW - 90, kind="move", groups=("vip0",), holder="n1", why="first")
     second = HistoryRow(time=NOW - 40, kind="move", groups=("vip0",), holder="n2")
     took = History(node="n2", began_at=NOW - 50, records=lambda: [second._replace(why="n1 stopped")])
-    took.connections = took.connections.followed_by(read_status(there))
-    other = unpacked(packed(report_of(read_status(there), took.past())))
+    took.connections = took.connections.with_sample(read_status(there))
+    other = decode_report(encode_report(report_of(read_status(there), took.past())))
 
     here = History(node="n1", began_at=NOW - 100, records=lambda: [first, second])
-    here.connections = here.connections.followed_by(read_status(status()))
+    here.connections = here.connections.with_sample(read_status(status()))
     found = seen(status(vips=[vip(holder="n2")]), other, history=here)
 
     (row,) = found.addresses.rows
     assert (row.holder, row.why, row.outage_total_ms, row.is_here) == ("n2", "n3 is silent", 171.0, False)
     assert [(it.node, it.up) for it in found.balancers.rows] == [("n2", 0), ("n1", 1)]
-    assert [(it.holder, it.why) for it in found.takeovers] == [("n1", "first"), ("n2", "n1 stopped")]
+    assert [(it.holder, it.why) for it in found.failovers] == [("n1", "first"), ("n2", "n1 stopped")]
     assert found.connections == (8, 8)
     assert [it.nodes for it in found.problems] == [("n2",)]
-    assert found.silent == ("n3",)
+    assert found.unreachable == ("n3",)
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[]", b'"x"', b"[" * 100_000, b"\xff"])
 def test_reports_that_are_none_are_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="no report"):
-        unpacked(data)
+        decode_report(data)
 
 
 def test_report_of_another_version_leaves_things_open() -> None:
@@ -181,7 +181,7 @@ def test_report_of_another_version_leaves_things_open() -> None:
         {},
     )
     data = "\n".join(map(json.dumps, told)).encode()
-    assert seen(status(), unpacked(data)).silent == ("n3",)
+    assert seen(status(), decode_report(data)).unreachable == ("n3",)
 
 
 # History
@@ -195,27 +195,27 @@ def test_page_shows_the_failovers_of_the_history() -> None:
     ]
     past = History(node="n1", began_at=NOW, records=lambda: records).past()
     assert past.began_at == NOW - 9
-    assert past.takeovers == (
-        Takeover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count=5, outage_ms=(5.0,) * 4),
+    assert past.failovers == (
+        Failover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count=5, outage_ms=(5.0,) * 4),
     )
 
 
 def test_history_has_bounds() -> None:
-    history = History(node="n1", began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MOST_TAKEOVERS)
-    for number in range(2 * MOST_TAKEOVERS):
+    history = History(node="n1", began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MAX_FAILOVERS)
+    for number in range(2 * MAX_FAILOVERS):
         history.notify(event("leading", group="g", why=str(number)), NOW + number)
         history.notify(event("following", group="g", leader="n2"), NOW + number)
-        history.connections = history.connections.followed_by(read_status(status()))
+        history.connections = history.connections.with_sample(read_status(status()))
     past = history.past()
-    assert len(past.takeovers) == MOST_TAKEOVERS
-    assert past.led == {"g": Led(holder="n2", since=NOW + 2 * MOST_TAKEOVERS - 1)}
-    assert len(past.connections.total) == len(past.connections.times) == MOST_SAMPLES
-    assert past.connections.followed_by(read_status(status(listeners=[]))).by_listener == {}
+    assert len(past.failovers) == MAX_FAILOVERS
+    assert past.holdings == {"g": Holding(holder="n2", since=NOW + 2 * MAX_FAILOVERS - 1)}
+    assert len(past.connections.total) == len(past.connections.times) == MAX_SAMPLES
+    assert past.connections.with_sample(read_status(status(listeners=[]))).by_listener == {}
 
 
 def test_takeovers_are_counted_by_periods() -> None:
-    took = tuple(Takeover(at=NOW - back, holder="n1") for back in (0, 9, 10, 25, 40, -5))
-    assert counted(took, NOW, periods=3, seconds=10.0) == [1, 1, 3]
+    took = tuple(Failover(at=NOW - back, holder="n1") for back in (0, 9, 10, 25, 40, -5))
+    assert count_failovers(took, NOW, periods=3, seconds=10.0) == [1, 1, 3]
 
 
 # Words
@@ -234,10 +234,16 @@ def test_takeovers_are_counted_by_periods() -> None:
     ],
 )
 def test_durations_are_said_in_two_units(seconds: float | None, said: str) -> None:
-    assert span(seconds) == said
+    assert format_duration(seconds) == said
 
 
 def test_unknown_or_impossible_values_are_left_out() -> None:
-    assert [millis(None), millis(float("nan")), moment(None), moment(1e300)] == [""] * 4
-    assert [millis(0.25), millis(1234), millis(12_000)] == ["0.2 ms", "1,234 ms", "12 s"]
-    assert moment(NOW) == "2027-01-15 08:00:00 UTC"
+    assert [format_milliseconds(None), format_milliseconds(float("nan")), format_time(None), format_time(1e300)] == [
+        ""
+    ] * 4
+    assert [format_milliseconds(0.25), format_milliseconds(1234), format_milliseconds(12_000)] == [
+        "0.2 ms",
+        "1,234 ms",
+        "12 s",
+    ]
+    assert format_time(NOW) == "2027-01-15 08:00:00 UTC"

@@ -10,7 +10,7 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 
 from kubevip.status import HistoryRow, read_status
 from kubevip_web._facts.history import History
-from kubevip_web._facts.overview import MOST_ROWS, Filter, overview
+from kubevip_web._facts.overview import MAX_ROWS, Filter, overview
 from kubevip_web._facts.report import report_of
 from kubevip_web._page.graphs import bars, line, phases
 from kubevip_web._page.markup import Markup, element, join
@@ -45,8 +45,8 @@ class Text(HTMLParser):
 def shown(said: Any, row_filter: Filter | None = None, history: History | None = None) -> str:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
     said = read_status(said)
-    seen = overview(said, report_of(said, past), (), past.led, past.takeovers, row_filter or Filter())
-    return "".join(page(seen, {"n2": "http://192.0.2.72:2113/"}, ASSETS, can_leave=True))
+    seen = overview(said, report_of(said, past), (), past.holdings, past.failovers, row_filter or Filter())
+    return "".join(page(seen, {"n2": "http://192.0.2.72:2113/"}, ASSETS, can_sign_out=True))
 
 
 def test_page_has_all_facts() -> None:
@@ -99,9 +99,9 @@ def test_page_has_a_bound_however_many_rows_there_are() -> None:
     many = range(3000)
     said = status(vips=[vip(number, None) for number in many], listeners=[listener(n, [backend(**DOWN)]) for n in many])
     assert len(shown(said)) < 100_000
-    markup = shown(said, Filter(most=MOST_ROWS))
+    markup = shown(said, Filter(max_rows=MAX_ROWS))
     assert len(markup) < 1_000_000
-    assert f"{MOST_ROWS} of 3,000 are shown" in markup
+    assert f"{MAX_ROWS} of 3,000 are shown" in markup
     assert "and 2,971 more" in markup  # problems
 
 

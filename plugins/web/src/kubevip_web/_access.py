@@ -1,7 +1,8 @@
-"""Authenticates clients by the token or a session cookie. Without a token, only local clients have access.
+"""Decides who may read the status page: clients that have the token from `tokenFile`, or a session cookie.
 
 A cookie contains its expiry time, signed with the token. Every node with the same token therefore accepts the cookie,
-even after a restart, and changing the token invalidates it. The cookie reveals nothing about a random token.
+even after a restart, and changing the token invalidates it. The cookie reveals nothing about a random token. If no
+token is configured, only local clients have access.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 COOKIE = "kubevip-web"
 SESSION_SECONDS = 12 * 3600
-SHORTEST_TOKEN = 16
+MIN_TOKEN_LENGTH = 16
 
 
 def is_token(given: str, token: str) -> bool:

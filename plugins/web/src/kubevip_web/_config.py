@@ -1,4 +1,7 @@
-"""Configuration of the page."""
+"""The configuration of the status page: the section `observers.web` of the configuration file.
+
+An observer is a plugin that reports what happens on a node. The docstrings below appear in the reference manual.
+"""
 
 from __future__ import annotations
 

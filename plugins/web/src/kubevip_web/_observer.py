@@ -1,4 +1,8 @@
-"""Wires the history, the sampling and the server together."""
+"""Runs the status page: starts the HTTP server, records events, and samples the number of open connections.
+
+The page is an observer, which is a plugin that kubevip notifies of every event on the node, such as a failover.
+`plugin.py` calls `open_observer` when the configuration has `observers.web`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from anyio import create_task_group, current_time, sleep, to_thread
 
 from kubevip.errors import KubevipError
 from kubevip_observing.server import serving
-from kubevip_web._access import SHORTEST_TOKEN
+from kubevip_web._access import MIN_TOKEN_LENGTH
 from kubevip_web._facts.history import History
 from kubevip_web._site import Site
 
@@ -24,7 +28,9 @@ if TYPE_CHECKING:
     from kubevip_web._config import WebConfig
 
 SAMPLE_SECONDS = 15.0
-SHARE = 0.005  # the maximum fraction of time spent on sampling, which slows it down for thousands of addresses
+MAX_TIME_FRACTION = (
+    0.005  # the maximum fraction of time spent on sampling, which slows it down for thousands of addresses
+)
 
 
 class WebError(KubevipError):
@@ -41,7 +47,7 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
     token = partial(read_token, config.token_file)
     await to_thread.run_sync(token)
     history = History(node=host.node_name, began_at=time(), records=host.history)
-    port = 0 if config.address.is_loopback else config.port
+    port = 0 if config.address.is_loopback else config.port  # 0: the pages of the other nodes are unreachable
     site = Site(host.node_name, host.status, history, token, port)
     async with (
         serving(site.answer, str(config.address), config.port, name="web", methods=("GET", "POST")),
@@ -63,10 +69,10 @@ def read_token(path: Path | None) -> str | None:
         token = path.read_text().partition("\n")[0].strip()
     except (OSError, UnicodeDecodeError) as error:
         raise WebError(f"web: tokenFile {path} cannot be read: {error}") from None
-    if len(token) < SHORTEST_TOKEN:
+    if len(token) < MIN_TOKEN_LENGTH:
         raise WebError(
             f"web: the first line of tokenFile {path} has {len(token)} characters; "
-            f"{SHORTEST_TOKEN} are needed: openssl rand -hex 16 makes a good one"
+            f"{MIN_TOKEN_LENGTH} are needed: openssl rand -hex 16 makes a good one"
         )
     return token
 
@@ -86,6 +92,6 @@ async def _keep_sampling(site: Site, history: History) -> None:
     """Sample the number of open connections periodically, until cancelled."""
     while True:
         began = current_time()
-        look = await site.read_node()
-        history.connections = await to_thread.run_sync(history.connections.followed_by, look.status)
-        await sleep(max(SAMPLE_SECONDS, (current_time() - began) / SHARE))
+        snapshot = await site.read_node()
+        history.connections = await to_thread.run_sync(history.connections.with_sample, snapshot.status)
+        await sleep(max(SAMPLE_SECONDS, (current_time() - began) / MAX_TIME_FRACTION))

@@ -1,4 +1,8 @@
-"""Fetches the reports of the other members from their status pages."""
+"""Fetches the reports of the other cluster members, so that this node's status page can show the whole cluster.
+
+A report has the details that only one node knows, such as its problems and the state of its load balancers. Each node
+serves its report at `/report`. A member that fails to answer is skipped for a while, so that it cannot delay the page.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from anyio import (
 )
 
 from kubevip_observing.client import get
-from kubevip_web._facts.report import MOST_BYTES, Report, unpacked
+from kubevip_web._facts.report import MAX_REPORT_BYTES, Report, decode_report
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,8 +29,8 @@ if TYPE_CHECKING:
     from kubevip.status import Status
 
 TIMEOUT_SECONDS = 1.0  # the timeout for fetching a report
-REST_SECONDS = 10.0  # the delay before retrying a peer that failed
-MOST_PEERS = 64
+RETRY_SECONDS = 10.0  # the delay before retrying a peer that failed
+MAX_PEERS = 64
 
 
 class Peers:
@@ -37,7 +41,7 @@ class Peers:
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self._silent_until: dict[str, float] = {}
+        self._retry_at: dict[str, float] = {}
         self._thread = CapacityLimiter(1)
 
     def pages(self, status: Status) -> dict[str, str]:
@@ -52,16 +56,16 @@ class Peers:
             try:
                 with fail_after(TIMEOUT_SECONDS):
                     answer = await _get(host, self._port, "/report", cookie)
-                report = await to_thread.run_sync(unpacked, answer, limiter=self._thread)
+                report = await to_thread.run_sync(decode_report, answer, limiter=self._thread)
             except (OSError, TimeoutError, EndOfStream, BrokenResourceError, ValueError):
-                self._silent_until[name] = current_time() + REST_SECONDS
+                self._retry_at[name] = current_time() + RETRY_SECONDS
             else:
                 if report.node == name:
                     found[name] = report
 
         async with create_task_group() as tasks:
             for name, host in self._hosts(status).items():
-                if self._silent_until.get(name, 0.0) <= current_time():
+                if self._retry_at.get(name, 0.0) <= current_time():
                     tasks.start_soon(ask_one, name, host)
         return [found[name] for name in sorted(found)]
 
@@ -72,7 +76,7 @@ class Peers:
             for member in election.members:
                 name = member.name
                 host = member.address.rpartition(":")[0].strip("[]")
-                if name and name != status.node and len(found) < MOST_PEERS:
+                if name and name != status.node and len(found) < MAX_PEERS:
                     try:
                         found[name] = f"[{host}]" if ip_address(host).version == 6 else host
                     except ValueError:
@@ -83,11 +87,11 @@ class Peers:
 async def _get(host: str, port: int, path: str, cookie: str) -> bytes:
     """Fetch `path` from a peer, and return the response body.
 
-    :raises ValueError: the status is not 200, or the body is truncated or exceeds `MOST_BYTES`.
+    :raises ValueError: the status is not 200, or the body is truncated or exceeds `MAX_REPORT_BYTES`.
     """
     headers = [("Host", f"{host}:{port}"), ("Cookie", cookie)]
     async with await connect_tcp(host.strip("[]"), port) as stream:
-        reply = await get(stream, path, headers, most_bytes=MOST_BYTES, wants_body=lambda status: status == 200)
+        reply = await get(stream, path, headers, most_bytes=MAX_REPORT_BYTES, wants_body=lambda status: status == 200)
     if not reply.is_whole:
         raise ValueError(f"no whole page: status {reply.status}")
     return reply.body

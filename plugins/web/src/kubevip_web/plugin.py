@@ -1,4 +1,9 @@
-"""The observer "web": a status page for this node and its peers."""
+"""Registers the status page as the observer "web". An observer is a plugin that reports what happens on a node.
+
+The `Provider` at the end gives kubevip the functions to call: `open` runs the page, `describe` serves `kubevip check`
+and `kubevip plan`, and `examine` serves `kubevip doctor`. Their `Outlook` argument has what these commands know about
+the node, such as the status of a running daemon.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The history that the page shows: past failovers, and samples of the number of open connections."""
+"""The history that the status page shows: past failovers, each group's holder, and the number of open connections.
+
+A group is a set of virtual IPs that fail over together, and its holder is the node that has them. `History` collects
+the data in the event loop. The page is rendered in a thread, so it gets an immutable `HistorySnapshot`.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +17,15 @@ if TYPE_CHECKING:
     from kubevip import Event
     from kubevip.status import HistoryRow, Status
 
-MOST_TAKEOVERS = 200
-MOST_SAMPLES = 120
-MOST_GROUPS = 10_000
-MOST_LISTENERS = 1000  # further listeners have no samples of their own
-NAMED = 3  # how many group names are kept per failover
+MAX_FAILOVERS = 200
+MAX_SAMPLES = 120
+MAX_GROUPS = 10_000
+MAX_LISTENERS = 1000  # further listeners have no samples of their own
+MAX_GROUP_NAMES = 3  # how many group names are kept per failover
 
 
 @frozen(kw_only=True)
-class Takeover:
+class Failover:
     """A failover or move: groups that got a new holder at the same time.
 
     `at` is a wall-clock time in seconds. `outage_ms` has the duration of each phase (detect, elect, add, announce) for
@@ -32,18 +36,18 @@ class Takeover:
     at: float
     holder: str
     why: str = ""
-    groups: tuple[str, ...] = ()
-    count: int = 1
+    groups: tuple[str, ...] = ()  # the names of the first few groups
+    count: int = 1  # the number of all groups that moved
     outage_ms: tuple[float, ...] = ()
 
     @classmethod
-    def of(cls, record: HistoryRow) -> Takeover:
+    def of(cls, record: HistoryRow) -> Failover:
         """Convert a record of the node's history."""
         return cls(
             at=record.time,
             holder=record.holder or "",
             why=record.why or "",
-            groups=record.groups[:NAMED],
+            groups=record.groups[:MAX_GROUP_NAMES],
             count=len(record.groups),
             outage_ms=record.outage_ms,
         )
@@ -55,12 +59,12 @@ class Takeover:
 
 
 @frozen(kw_only=True)
-class Led:
-    """A group's holder, and since when it holds. `is_older` means that it already held before `since`."""
+class Holding:
+    """Which node holds a group, and since when."""
 
     holder: str
-    since: float
-    is_older: bool = False
+    since: float  # the wall-clock time at which this node learned of the holder
+    is_older: bool = False  # whether the holder already had the group before `since`
 
 
 @frozen(kw_only=True, eq=False)
@@ -74,26 +78,26 @@ class Samples:
     total: tuple[int, ...] = ()
     by_listener: Mapping[tuple[str, str], tuple[int, ...]] = field(factory=dict[tuple[str, str], tuple[int, ...]])
 
-    def followed_by(self, status: Status) -> Samples:
+    def with_sample(self, status: Status) -> Samples:
         """Return a copy with one more sample from `status`. Listeners that no longer exist are dropped."""
         now = {(it.name, it.on): it.connections for it in status.listeners}
         return Samples(
-            times=(*self.times[1 - MOST_SAMPLES :], status.time or 0.0),
-            total=(*self.total[1 - MOST_SAMPLES :], sum(now.values())),
+            times=(*self.times[1 - MAX_SAMPLES :], status.time or 0.0),
+            total=(*self.total[1 - MAX_SAMPLES :], sum(now.values())),
             by_listener={
-                key: (*self.by_listener.get(key, ())[1 - MOST_SAMPLES :], count)
-                for key, count in islice(now.items(), MOST_LISTENERS)
+                key: (*self.by_listener.get(key, ())[1 - MAX_SAMPLES :], count)
+                for key, count in islice(now.items(), MAX_LISTENERS)
             },
         )
 
 
 @frozen(kw_only=True, eq=False)
-class Past:
-    """A snapshot of the history. `began_at` is a wall-clock time, and `led` maps each group to its holder."""
+class HistorySnapshot:
+    """A snapshot of the history. `began_at` is a wall-clock time, and `holdings` maps each group to its holder."""
 
     began_at: float = 0.0
-    takeovers: tuple[Takeover, ...] = ()
-    led: Mapping[str, Led] = field(factory=dict[str, Led])
+    failovers: tuple[Failover, ...] = ()
+    holdings: Mapping[str, Holding] = field(factory=dict[str, Holding])
     connections: Samples = Samples()
 
 
@@ -105,42 +109,43 @@ class History:
     began_at: float
     records: Callable[[], Sequence[HistoryRow]] = tuple
     connections: Samples = field(factory=Samples)
-    _led: dict[str, Led] = field(factory=dict[str, Led], init=False)
+    _holdings: dict[str, Holding] = field(factory=dict[str, Holding], init=False)
 
     def notify(self, event: Event, now: float) -> None:
         """Record an event that happened at `now`."""
         group = str(event.fields.get("group", ""))
         if event.name == "leading":
-            self._follow(group, self.node, now)
+            self._record_holder(group, self.node, now)
         elif event.name == "following" and (leader := event.fields.get("leader")):
-            self._follow(group, str(leader), now)
+            self._record_holder(group, str(leader), now)
 
-    def past(self) -> Past:
+    def past(self) -> HistorySnapshot:
         """Return a snapshot of the history."""
         records = self.records()
-        moves = [it for it in records if it.kind in ("failover", "move")][-MOST_TAKEOVERS:]
-        return Past(
+        moves = [it for it in records if it.kind in ("failover", "move")][-MAX_FAILOVERS:]
+        return HistorySnapshot(
             began_at=min(self.began_at, records[0].time) if records else self.began_at,
-            takeovers=tuple(map(Takeover.of, moves)),
-            led=dict(self._led),
+            failovers=tuple(map(Failover.of, moves)),
+            holdings=dict(self._holdings),
             connections=self.connections,
         )
 
-    def _follow(self, group: str, holder: str, now: float) -> None:
-        before = self._led.get(group)
+    def _record_holder(self, group: str, holder: str, now: float) -> None:
+        before = self._holdings.get(group)
         if before is not None and before.holder == holder:
             return
         # If another node already holds the group when this node starts, the real start time is unknown.
         is_older = before is None and holder != self.node
-        if before is None and len(self._led) == MOST_GROUPS:
-            del self._led[next(iter(self._led))]
-        self._led[group] = Led(holder=holder, since=now, is_older=is_older)
+        if before is None and len(self._holdings) == MAX_GROUPS:
+            del self._holdings[next(iter(self._holdings))]
+        self._holdings[group] = Holding(holder=holder, since=now, is_older=is_older)
 
 
-def counted(takeovers: tuple[Takeover, ...], now: float, *, periods: int, seconds: float) -> list[int]:
+def count_failovers(failovers: tuple[Failover, ...], now: float, *, periods: int, seconds: float) -> list[int]:
     """Count the failovers in each of `periods` intervals of `seconds`. The last interval ends at `now`."""
     counts = [0] * periods
-    for it in takeovers:
-        if 0 <= (back := int((now - it.at) / seconds)) < periods:
-            counts[-1 - back] += 1
+    for it in failovers:
+        periods_ago = int((now - it.at) / seconds)
+        if 0 <= periods_ago < periods:
+            counts[-1 - periods_ago] += 1
     return counts

@@ -1,4 +1,9 @@
-"""The view model of the page. Its tables are filtered and limited in size, and list rows with problems first."""
+"""Builds the view model of the status page, from this node's status and from the reports of all nodes.
+
+A report has the details that only one node knows, such as its problems and its listeners (the sockets of its load
+balancers). The holder of a virtual IP is the node that has the address. The tables are filtered and limited in size,
+and list rows with problems first.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from kubevip.status import ListenerRow, MemberRow, PeerRow, ServiceRow
-    from kubevip_web._facts.history import Led, Takeover
+    from kubevip_web._facts.history import Failover, Holding
     from kubevip_web._facts.report import Report
 
     Listening = tuple[str, ListenerRow, Sequence[int]]  # a node, a listener there, and its connections over time
@@ -22,32 +27,32 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-FEW_ROWS = 20
-MOST_ROWS = 200
+DEFAULT_ROWS = 20
+MAX_ROWS = 200
 # The maximum number of backends shown, per load balancer and in total.
-FEW_SERVERS = 24
-MOST_SERVERS = 1000
+DEFAULT_BACKENDS = 24
+MAX_BACKENDS = 1000
 
 
 @frozen(kw_only=True)
 class Filter:
-    """The user's search filter: a row must contain all of `words`. Each table shows up to `most` rows."""
+    """The user's search filter: a row must contain all of `words`. Each table shows up to `max_rows` rows."""
 
     words: str = ""
-    most: int = FEW_ROWS
+    max_rows: int = DEFAULT_ROWS
 
-    def fits(self, *said: str) -> bool:
+    def matches(self, *texts: str) -> bool:
         """Return whether a row with these texts passes the filter."""
-        row = " ".join(said).casefold()
+        row = " ".join(texts).casefold()
         return all(word in row for word in self.words.casefold().split())
 
 
 @frozen(kw_only=True)
 class Table(Generic[T_co]):
-    """The rows to show. `fitting` is the number of rows that match the filter, and `all` is the total."""
+    """The rows to show. `matching` is the number of rows that match the filter, and `all` is the total."""
 
     rows: tuple[T_co, ...]
-    fitting: int
+    matching: int
     all: int
 
 
@@ -55,21 +60,21 @@ class Table(Generic[T_co]):
 class Overview:
     """All data of the page. `now` is a wall-clock time.
 
-    `connections` is the time series of open connections of all listeners, from `connections_since` until now. `silent`
-    names the members that sent no report, so the page lacks their local data.
+    `connections` is the time series of open connections of all listeners, from `connections_since` until now.
+    `unreachable` names the members that sent no report, so the page lacks their local data.
     """
 
     node: str
     version: str
     now: float
     up_seconds: float | None
-    config: str
+    config: str  # the start of the configuration's digest
     config_since: float | None
-    fence: str
+    fence: str  # the state of the firewall rules that block a virtual IP when its lease expires
     row_filter: Filter
     problems: tuple[Problem, ...]
     addresses: Table[Address]
-    held: int
+    held: int  # the number of virtual IPs that have a holder
     members: Sequence[MemberRow]
     routers: Sequence[PeerRow]
     balancers: Table[Balancer]
@@ -77,10 +82,10 @@ class Overview:
     backends_up: int
     connections: tuple[int, ...]
     connections_since: float
-    takeovers: tuple[Takeover, ...]
-    watched_since: float
-    parts: Sequence[ServiceRow]
-    silent: tuple[str, ...]
+    failovers: tuple[Failover, ...]
+    watched_since: float  # when this node's history of failovers begins
+    plugins: Sequence[ServiceRow]
+    unreachable: tuple[str, ...]
     unknown_holders: tuple[str, ...] = ()
     """Holders that sent no report, and that the election knows only by name, as with VRRP."""
 
@@ -89,14 +94,14 @@ def overview(
     status: Status,
     own: Report,
     others: Sequence[Report],
-    led: Mapping[str, Led],
-    takeovers: Sequence[Takeover],
+    holdings: Mapping[str, Holding],
+    failovers: Sequence[Failover],
     row_filter: Filter,
 ) -> Overview:
     """Combine this node's view of the cluster with each node's report about itself.
 
-    :param led: each group's holder, as this node observed it.
-    :param takeovers: the failovers that this node observed, including those to nodes that sent no report.
+    :param holdings: each group's holder, as this node observed it.
+    :param failovers: the failovers that this node observed, including those to nodes that sent no report.
     """
     reports = (own, *others)
     node = status.node
@@ -104,17 +109,22 @@ def overview(
     vips = tuple(reported.get((it.holder or "", it.name), it) for it in status.vips)  # prefer the holder's own row
     members = [it for election in status.elections for it in election.members]
     listening = [
-        (report.node, it, report.samples[place] if place < len(report.samples) else ())
+        (report.node, it, report.samples[index] if index < len(report.samples) else ())
         for report in reports
-        for place, it in enumerate(report.listeners)
+        for index, it in enumerate(report.listeners)
     ]
-    counts: dict[str, tuple[int, int]] = {}  # per load balancer, from the node with the most backends down
+    counts: dict[
+        str, tuple[int, int]
+    ] = {}  # (up, expected) per load balancer, from the node with the most backends down
     for _, listener, _ in listening:
-        found = listener.count_backends()
-        counts[listener.name] = max(counts.get(listener.name, found), found, key=lambda it: it[1] - it[0])
+        up, expected = listener.count_backends()
+        known_up, known_expected = counts.setdefault(listener.name, (up, expected))
+        if expected - up > known_expected - known_up:
+            counts[listener.name] = up, expected
+
     unheld = problems_of(Status(vips=vips, groups=status.groups))
     shared = {it.name for it in status.groups if it.has_many_holders}
-    heard = {it.node for it in reports}
+    reporting_nodes = {it.node for it in reports}
     return Overview(
         node=node,
         version=status.version,
@@ -124,13 +134,13 @@ def overview(
         config_since=status.config.since,
         fence=status.fence or "",
         row_filter=row_filter,
-        problems=_together(reports, [Problem.of(it) for it in unheld if it.kind == ProblemKind.VIP_UNHELD]),
+        problems=_merge_problems(reports, [Problem.of(it) for it in unheld if it.kind == ProblemKind.VIP_UNHELD]),
         addresses=_table(
             vips,
             row_filter,
             lambda it: [it.name, it.address, it.group, it.holder or ""],
             lambda it: not it.holder or bool(it.health.reason),
-            lambda it, _: evolve(address(it, led.get(it.group), node), is_shared=it.group in shared),
+            lambda it, _: evolve(address(it, holdings.get(it.group), node), is_shared=it.group in shared),
         ),
         held=sum(bool(it.holder) for it in vips),
         members=members,
@@ -142,22 +152,24 @@ def overview(
             _is_listener_troubled,
             lambda it, count: _balancer(it, row_filter, count),
         ),
-        backends=sum(wanted for _, wanted in counts.values()),
+        backends=sum(expected for _, expected in counts.values()),
         backends_up=sum(up for up, _ in counts.values()),
         connections=(
-            *_sum([it.connections for it in reports]),
+            *_add_series([it.connections for it in reports]),
             sum(it.connections for _, it, _ in listening),
         ),
         connections_since=max(reports, key=lambda it: len(it.connections)).sampled_since,
-        takeovers=_merged(reports, takeovers),
+        failovers=_merge_failovers(reports, failovers),
         watched_since=own.began_at,
-        parts=(*status.services, *status.agents),
-        silent=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in heard)),
-        unknown_holders=tuple(sorted({it.holder for it in vips if it.holder} - heard - {it.name for it in members})),
+        plugins=(*status.services, *status.agents),
+        unreachable=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in reporting_nodes)),
+        unknown_holders=tuple(
+            sorted({it.holder for it in vips if it.holder} - reporting_nodes - {it.name for it in members})
+        ),
     )
 
 
-def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Problem, ...]:
+def _merge_problems(reports: Sequence[Report], unheld: Sequence[Problem]) -> tuple[Problem, ...]:
     """Merge the problems of all nodes, urgent ones first. Each lists the nodes that report it.
 
     An address without a holder comes after the problems that may explain it.
@@ -166,16 +178,16 @@ def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Pro
     for report in reports:
         for it in report.problems:
             nodes.setdefault(it, []).append(report.node)
-    nodes |= {it: [] for it in vacant}
+    nodes |= {it: [] for it in unheld}
     reported = (evolve(it, nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
     return tuple(sorted(reported, key=lambda it: not it.is_urgent))
 
 
-def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeover, ...]:
+def _merge_failovers(reports: Sequence[Report], seen: Sequence[Failover]) -> tuple[Failover, ...]:
     """Merge the failovers of all nodes, oldest first. Prefer the new holder's report to this node's record."""
     began = {it.node: it.began_at for it in reports}
     unreported = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
-    return tuple(sorted((*unreported, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))
+    return tuple(sorted((*unreported, *(it for report in reports for it in report.failovers)), key=lambda it: it.at))
 
 
 def _table(
@@ -189,13 +201,13 @@ def _table(
 
     :param make: builds each shown row; also gets the number of shown rows.
     """
-    fitting = [it for it in found if row_filter.fits(*texts(it))] if row_filter.words else found
-    troubled = [it for it in fitting if is_troubled(it)]
-    shown = troubled[: row_filter.most]
-    if len(shown) < row_filter.most:
-        well = (it for it in fitting if not is_troubled(it))
-        shown += [it for it, _ in zip(well, range(row_filter.most - len(shown)), strict=False)]
-    return Table(rows=tuple(make(it, len(shown)) for it in shown), fitting=len(fitting), all=len(found))
+    matching = [it for it in found if row_filter.matches(*texts(it))] if row_filter.words else found
+    troubled = [it for it in matching if is_troubled(it)]
+    shown = troubled[: row_filter.max_rows]
+    if len(shown) < row_filter.max_rows:
+        healthy = (it for it in matching if not is_troubled(it))
+        shown += [it for it, _ in zip(healthy, range(row_filter.max_rows - len(shown)), strict=False)]
+    return Table(rows=tuple(make(it, len(shown)) for it in shown), matching=len(matching), all=len(found))
 
 
 def _listener_texts(listening: Listening) -> Sequence[str]:
@@ -205,17 +217,19 @@ def _listener_texts(listening: Listening) -> Sequence[str]:
 
 def _is_listener_troubled(listening: Listening) -> bool:
     _, listener, _ = listening
-    up, wanted = listener.count_backends()
-    return bool(listener.problem) or up < wanted
+    up, expected = listener.count_backends()
+    return bool(listener.problem) or up < expected
 
 
 def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:
     node, listener, samples = listening
-    most = FEW_SERVERS if row_filter.most == FEW_ROWS else max(FEW_SERVERS, MOST_SERVERS // count)
-    return balancer(node, listener, samples, row_filter.fits, most)
+    max_backends = (
+        DEFAULT_BACKENDS if row_filter.max_rows == DEFAULT_ROWS else max(DEFAULT_BACKENDS, MAX_BACKENDS // count)
+    )
+    return balancer(node, listener, samples, row_filter.matches, max_backends)
 
 
-def _sum(series: Sequence[Sequence[int]]) -> tuple[int, ...]:
+def _add_series(series: Sequence[Sequence[int]]) -> tuple[int, ...]:
     """Add up time series of different lengths, aligned at their last sample."""
     total = [0] * max(map(len, series), default=0)
     for samples in series:

@@ -1,8 +1,8 @@
-"""The report in which a node shares its local data with the status pages of the other nodes.
+"""Defines the report in which a node shares its local data with the status pages of the other nodes.
 
-Every node knows the holder of each address. Only the holder knows since when and why it holds, the state of its load
-balancers, and its own problems. The nodes therefore fetch each other's reports, so that each page can show the whole
-cluster.
+Every node knows which node holds each virtual IP. Only that holder knows since when and why it holds the address, the
+state of its load balancers, and its own problems. The nodes therefore fetch each other's reports from `/report`, so
+that each page can show the whole cluster.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from kubevip.status import (
     row_to_json,
     text,
 )
-from kubevip_web._facts.history import Takeover
+from kubevip_web._facts.history import Failover
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from kubevip.status import ProblemDetail, Status
-    from kubevip_web._facts.history import Past
+    from kubevip_web._facts.history import HistorySnapshot
 
     Row = Mapping[str, object]
 
-SPARKS = 50  # the maximum number of listeners whose samples are in a report
-MOST_BYTES = 1 << 24
+MAX_SAMPLED_LISTENERS = 50  # the maximum number of listeners whose samples are in a report
+MAX_REPORT_BYTES = 1 << 24
 
 #: Each page finds the addresses without a holder itself, from the reports of all nodes.
 _NOT_REPORTED = (ProblemKind.VIP_UNHELD, ProblemKind.SOURCE_UNREAD)
@@ -70,14 +70,14 @@ class Report:
     vips: Sequence[VipRow] = ()
     listeners: Sequence[ListenerRow] = ()
     problems: tuple[Problem, ...] = ()
-    takeovers: tuple[Takeover, ...] = ()
+    failovers: tuple[Failover, ...] = ()
     connections: tuple[int, ...] = ()
     samples: Sequence[Sequence[int]] = ()
     began_at: float = 0.0
     sampled_since: float = 0.0
 
 
-def report_of(status: Status, past: Past) -> Report:
+def report_of(status: Status, past: HistorySnapshot) -> Report:
     """Return this node's report, from its status and its history."""
     node = status.node
     listeners = status.listeners
@@ -87,27 +87,27 @@ def report_of(status: Status, past: Past) -> Report:
         vips=[it for it in status.vips if it.is_held],
         listeners=listeners,
         problems=tuple(Problem.of(it) for it in problems_of(status) if it.kind not in _NOT_REPORTED),
-        takeovers=tuple(it for it in past.takeovers if it.holder == node),
+        failovers=tuple(it for it in past.failovers if it.holder == node),
         connections=past.connections.total,
-        samples=[series.get((it.name, it.on), ()) for it in listeners[:SPARKS]],
+        samples=[series.get((it.name, it.on), ()) for it in listeners[:MAX_SAMPLED_LISTENERS]],
         began_at=past.began_at,
         sampled_since=past.connections.times[0] if past.connections.times else 0.0,
     )
 
 
-def packed(report: Report) -> bytes:
+def encode_report(report: Report) -> bytes:
     """Encode a report as JSON Lines, because encoding one large object would block all other threads."""
     lines = (
         {key: getattr(report, key) for key in ("node", "connections", "samples", "began_at", "sampled_since")},
         *({"vip": row_to_json(it)} for it in report.vips),
         *({"listener": row_to_json(it)} for it in report.listeners),
         *({"problem": asdict(it)} for it in report.problems),
-        *({"takeover": asdict(it)} for it in report.takeovers),
+        *({"takeover": asdict(it)} for it in report.failovers),  # released versions read this key
     )
     return b"".join(json.dumps(it, separators=(",", ":")).encode() + b"\n" for it in lines)
 
 
-def unpacked(data: bytes) -> Report:
+def decode_report(data: bytes) -> Report:
     """Decode another node's report. Missing fields get defaults, because the node may run another version.
 
     :raises ValueError: the data is not a report.
@@ -123,8 +123,8 @@ def unpacked(data: bytes) -> Report:
             Problem(what=text(it, "what"), remedy=text(it, "remedy"), is_urgent=it.get("is_urgent") is True)
             for it in _each(others, "problem")
         ),
-        takeovers=tuple(
-            Takeover(
+        failovers=tuple(
+            Failover(
                 at=number(it, "at") or 0.0,
                 holder=text(it, "holder"),
                 why=text(it, "why"),
@@ -152,6 +152,7 @@ def _object(line: bytes) -> Row:
 
 
 def _each(lines: Sequence[Row], kind: str) -> list[Row]:
+    """Return the value of the key `kind` from each line that has that key."""
     return [part(it, kind) for it in lines if kind in it]
 
 

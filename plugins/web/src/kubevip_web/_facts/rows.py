@@ -1,4 +1,7 @@
-"""Builds the rows for addresses and load balancers from the status, the history and the user's filter."""
+"""Builds the rows of the status page's two main tables: virtual IPs and load balancers.
+
+The holder of a virtual IP is the node that has the address. A listener is a load balancer's socket on one node.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from kubevip.status import BackendRow, ListenerRow, VipRow
-    from kubevip_web._facts.history import Led
+    from kubevip_web._facts.history import Holding
 
 
 @frozen(kw_only=True)
@@ -26,12 +29,12 @@ class Address:
     is_here: bool
     since: float | None
     is_older: bool
-    why: str
-    outage_ms: tuple[float, ...]
+    why: str  # why the holder got the address
+    outage_ms: tuple[float, ...]  # the duration of each phase of the last outage
     outage_total_ms: float | None
-    trouble: str
+    trouble: str  # why the address is unhealthy, or ""
     is_shared: bool = False
-    """Whether every fit node holds it; `holder` is then this node, or empty."""
+    """Whether all healthy nodes hold the address at once (anycast). `holder` is then this node, or empty."""
 
 
 @frozen(kw_only=True)
@@ -46,17 +49,17 @@ class Balancer:
     count: int
 
 
-def address(vip: VipRow, led: Led | None, node: str) -> Address:
+def address(vip: VipRow, holding: Holding | None, node: str) -> Address:
     """Build the row of a virtual IP. `vip` has full details only if it comes from the holder.
 
-    :param led: this node's record of the group's holder.
+    :param holding: this node's record of the group's holder.
     """
     holder = vip.holder or ""
     since = vip.held_since if vip.is_held else None
     is_older = False
-    if since is None and led is not None and led.holder == holder:
-        since = led.since
-        is_older = led.is_older
+    if since is None and holding is not None and holding.holder == holder:
+        since = holding.since
+        is_older = holding.is_older
     outage = vip.last_outage if vip.is_held and vip.last_outage else OutageRow()
     return Address(
         name=vip.name,
@@ -74,11 +77,12 @@ def address(vip: VipRow, led: Led | None, node: str) -> Address:
 
 
 def balancer(
-    node: str, listener: ListenerRow, samples: Sequence[int], fits: Callable[..., bool], most: int
+    node: str, listener: ListenerRow, samples: Sequence[int], matches: Callable[..., bool], max_backends: int
 ) -> Balancer:
-    """Build a listener's row with up to `most` backends. If too few are up, list the down backends first."""
+    """Build a listener's row with up to `max_backends` backends. If too few are up, list the down backends first."""
     servers = listener.backends
-    wanted = [it for it in servers if fits(listener.name, listener.on, it.name)] or servers
+    matching = [it for it in servers if matches(listener.name, listener.on, it.name)] or servers
     up, count = listener.count_backends()
-    shown = sorted(wanted, key=lambda it: it.is_up == (up < count))[:most]
+    is_degraded = up < count
+    shown = sorted(matching, key=lambda it: it.is_up == is_degraded)[:max_backends]  # False sorts first
     return Balancer(node=node, listener=listener, samples=samples, servers=shown, up=up, count=count)

@@ -1,4 +1,4 @@
-"""Formats durations and timestamps for display."""
+"""Formats durations and timestamps for the status page."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from math import isfinite
 _UNITS = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 
-def span(seconds: float | None) -> str:
+def format_duration(seconds: float | None) -> str:
     """Format a duration in its two largest units, such as "3 d 4 h" or "12 s". Return "" if it is unknown."""
     if seconds is None or not isfinite(seconds):
         return ""
@@ -20,16 +20,16 @@ def span(seconds: float | None) -> str:
     return "0 s"
 
 
-def millis(milliseconds: float | None) -> str:
+def format_milliseconds(milliseconds: float | None) -> str:
     """Format milliseconds, such as "0.3 ms", "171 ms" or "12 s". Return "" if the value is unknown."""
     if milliseconds is None or not isfinite(milliseconds):
         return ""
     if milliseconds < 10:
         return f"{milliseconds:.1f} ms"
-    return f"{milliseconds:,.0f} ms" if milliseconds < 10_000 else span(milliseconds / 1000)
+    return f"{milliseconds:,.0f} ms" if milliseconds < 10_000 else format_duration(milliseconds / 1000)
 
 
-def moment(seconds: float | None) -> str:
+def format_time(seconds: float | None) -> str:
     """Format a wall-clock time as "2026-11-22 10:14:58 UTC". Return "" if it is unknown or out of range."""
     try:
         return "" if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"

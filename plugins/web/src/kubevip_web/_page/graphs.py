@@ -1,4 +1,4 @@
-"""Small graphs as SVG, drawn from numbers alone; their colours are in the style sheet."""
+"""Draws the small graphs of the status page as inline SVG. Their colours are in the style sheet."""
 
 from __future__ import annotations
 
@@ -10,25 +10,26 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 HEIGHT = 40.0
+#: The phases of the outage during a failover, in order.
 PHASES = ("detecting", "electing", "adding the address", "announcing it")
 
 
 def bars(heights: Sequence[int], titles: Sequence[str], label: str) -> Markup:
     """Return a bar chart. A value of 0 is drawn as a thin line, and `titles` are the tooltips."""
     highest = max(1, *heights)
-    drawn = [
-        element(
+    drawn = list[Markup]()
+    for index, (height, title) in enumerate(zip(heights, titles, strict=True)):
+        scaled = max(1.0, HEIGHT * height / highest)
+        bar = element(
             "rect",
             element("title", title),
-            x=f"{place + 0.12:.2f}",
-            y=f"{HEIGHT - tall:.1f}",
+            x=f"{index + 0.12:.2f}",
+            y=f"{HEIGHT - scaled:.1f}",
             width="0.76",
-            height=f"{tall:.1f}",
+            height=f"{scaled:.1f}",
             class_="bar" if height else "none",
         )
-        for place, (height, title) in enumerate(zip(heights, titles, strict=True))
-        for tall in [max(1.0, HEIGHT * height / highest)]
-    ]
+        drawn.append(bar)
     return _graph(len(heights), label, *drawn)
 
 
@@ -37,12 +38,12 @@ def line(samples: Sequence[int], label: str, *, is_filled: bool = False) -> Mark
     if len(samples) < 2:
         return _graph(1, label)
     highest = max(1, *samples)
-    points = [f"{place},{HEIGHT - 1 - (HEIGHT - 3) * sample / highest:.1f}" for place, sample in enumerate(samples)]
-    ground = f"{len(samples) - 1},{HEIGHT:.0f} 0,{HEIGHT:.0f}"
+    points = [f"{index},{HEIGHT - 1 - (HEIGHT - 3) * sample / highest:.1f}" for index, sample in enumerate(samples)]
+    baseline = f"{len(samples) - 1},{HEIGHT:.0f} 0,{HEIGHT:.0f}"
     return _graph(
         len(samples) - 1,
         label,
-        element("polygon", points=f"{' '.join(points)} {ground}", class_="area") if is_filled else Markup(),
+        element("polygon", points=f"{' '.join(points)} {baseline}", class_="area") if is_filled else Markup(),
         element("polyline", points=" ".join(points), class_="line"),
     )
 
@@ -58,8 +59,8 @@ def phases(milliseconds: Sequence[float], longest: float) -> Markup:
             element("rect", title, x=f"{left:.2f}", y=0, width=f"{width:.2f}", height="100%", class_=f"phase{number}")
         )
         left += width
-    said = ", ".join(f"{phase} {part:.0f} ms" for part, phase in zip(milliseconds, PHASES, strict=False))
-    return _graph(100, said, *parts)
+    label = ", ".join(f"{phase} {part:.0f} ms" for part, phase in zip(milliseconds, PHASES, strict=False))
+    return _graph(100, label, *parts)
 
 
 def legend() -> Markup:

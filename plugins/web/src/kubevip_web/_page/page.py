@@ -1,13 +1,17 @@
-"""Renders the status, sign-in and message pages. They need JavaScript only for live updates."""
+"""Renders the HTML of the status page, the sign-in form and the error pages.
+
+`page` turns an `Overview` (the view model) into HTML, one section at a time. The pages work without JavaScript. With
+JavaScript, `live.js` periodically replaces each element that has the attribute `data-live`.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
-from kubevip_web._facts.history import counted
-from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS
-from kubevip_web._facts.words import moment, span
+from kubevip_web._facts.history import count_failovers
+from kubevip_web._facts.overview import DEFAULT_ROWS, MAX_ROWS
+from kubevip_web._facts.words import format_duration, format_time
 from kubevip_web._page import tables
 from kubevip_web._page.graphs import bars, legend, line
 from kubevip_web._page.markup import Content, Markup, element, join
@@ -19,59 +23,66 @@ if TYPE_CHECKING:
     from kubevip_web._facts.report import Problem
 
 RELOAD_SECONDS = 15  # the refresh interval without JavaScript
-MOST_PROBLEMS = 30
+MAX_PROBLEMS = 30
 PERIODS = 48  # the number of bars in the failover graph
 # The minimum and maximum time range of the failover graph.
-SHORTEST_SECONDS = 600.0
+MIN_GRAPH_SECONDS = 600.0
 DAY_SECONDS = 86400.0
-MOST_TAKEOVERS = 10  # failovers listed unless the user asks for all rows
+DEFAULT_FAILOVERS = 10  # failovers listed unless the user asks for all rows
 
 
-def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *, can_leave: bool) -> Iterator[str]:
+def page(view: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *, can_sign_out: bool) -> Iterator[str]:
     """Yield the page's HTML in chunks.
 
     :param pages: the URL of each other node's page, by node name.
     :param assets: the URLs of "style.css" and "live.js".
-    :param can_leave: whether to show the sign-out button.
+    :param can_sign_out: whether to show the sign-out button.
     """
-    urgent = sum(it.is_urgent for it in seen.problems)
-    state = "bad" if urgent else "warn" if seen.problems else "good"
-    verdict = _number(len(seen.problems), "problem") if seen.problems else "All is well"
-    if seen.unknown_holders and not seen.problems:
-        verdict = f"No problem here; ask the holder, {' or '.join(seen.unknown_holders[:3])}"
+    urgent = sum(it.is_urgent for it in view.problems)
+    if urgent:
+        state = "bad"
+    elif view.problems:
+        state = "warn"
+    else:
+        state = "good"
+    summary = _count_of(len(view.problems), "problem") if view.problems else "All is well"
+    if view.unknown_holders and not view.problems:
+        summary = f"No problem here; ask the holder, {' or '.join(view.unknown_holders[:3])}"
+
     yield "<!DOCTYPE html>\n<html lang=en>"
     reload = element("noscript", element("meta", http_equiv="refresh", content=RELOAD_SECONDS))
     live = element("script", src=assets["live.js"], defer=True)
-    yield head(f"{verdict} · {seen.node} · kubevip", assets, state, live, reload)
+    yield head(f"{summary} · {view.node} · kubevip", assets, state, live, reload)
     yield "<body>"
     yield element("a", "Skip to the content", href="#verdict", class_="skip")
-    yield _header(seen)
+    yield _header(view)
+
     yield "<main>"
-    is_sure = seen.problems or seen.unknown_holders or not seen.silent
-    yield _verdict(seen, verdict if is_sure else f"{verdict}, as far as {seen.node} knows", state)
-    yield _problems(seen.problems, seen.node)
-    yield _graphs(seen)
+    is_sure = view.problems or view.unknown_holders or not view.unreachable
+    yield _summary(view, summary if is_sure else f"{summary}, as far as {view.node} knows", state)
+    yield _problems(view.problems, view.node)
+    yield _graphs(view)
     yield _section(
-        "addresses", "Addresses", tables.addresses(seen.addresses.rows, seen.now, pages), seen, seen.addresses
+        "addresses", "Addresses", tables.addresses(view.addresses.rows, view.now, pages), view, view.addresses
     )
     yield _section(
         "balancers",
         "Load balancers",
-        tables.balancers(seen.balancers.rows, seen.now, pages),
-        seen,
-        seen.balancers,
-        note=_missing(seen.silent),
+        tables.balancers(view.balancers.rows, view.now, pages),
+        view,
+        view.balancers,
+        note=_unreachable_note(view.unreachable),
         nothing="None listens here. A load balancer that is bound to an address listens on its holder.",
     )
-    most = MOST_TAKEOVERS if seen.row_filter.most == FEW_ROWS else MOST_ROWS
-    takeovers = tables.takeovers(seen.takeovers[-most:], seen.now, pages) if seen.takeovers else None
-    yield _section("takeovers", "Takeovers", takeovers, seen, note=legend())
-    yield _section("members", "Members", tables.members(seen.members, seen.node, pages) if seen.members else None, seen)
-    if seen.routers:
-        yield _section("routers", "Routers", tables.routers(seen.routers, seen.now), seen)
-    yield _parts(seen)
+    max_rows = DEFAULT_FAILOVERS if view.row_filter.max_rows == DEFAULT_ROWS else MAX_ROWS
+    failovers = tables.failovers(view.failovers[-max_rows:], view.now, pages) if view.failovers else None
+    yield _section("takeovers", "Failovers", failovers, view, note=legend())
+    yield _section("members", "Members", tables.members(view.members, view.node, pages) if view.members else None, view)
+    if view.routers:
+        yield _section("routers", "Routers", tables.routers(view.routers, view.now), view)
+    yield _plugins(view)
     yield "</main>"
-    yield _footer(seen, can_leave=can_leave)
+    yield _footer(view, can_sign_out=can_sign_out)
     yield "</body></html>\n"
 
 
@@ -89,8 +100,8 @@ def head(title: str, assets: Mapping[str, str], state: str, *more: Markup | None
     )
 
 
-def _header(seen: Overview) -> Markup:
-    find = element(
+def _header(view: Overview) -> Markup:
+    search_form = element(
         "form",
         element("label", "Filter", for_="filter", class_="hidden"),
         element(
@@ -98,7 +109,7 @@ def _header(seen: Overview) -> Markup:
             type="search",
             id="filter",
             name="q",
-            value=seen.row_filter.words,
+            value=view.row_filter.words,
             placeholder="Filter: address, name, node, backend",
             autocomplete="off",
             spellcheck="false",
@@ -107,25 +118,26 @@ def _header(seen: Overview) -> Markup:
         element("button", "Filter"),
         role="search",
     )
-    brand = element("a", element("span", "kubevip"), element("b", seen.node), href="/", class_="brand")
-    fresh = element(
+    brand = element("a", element("span", "kubevip"), element("b", view.node), href="/", class_="brand")
+    updated_at = element(
         "p",
         "As of ",
-        element("time", moment(seen.now)[11:], id="now", data_live=True),
+        element("time", format_time(view.now)[11:], id="now", data_live=True),
         element("button", "Pause", type="button", id="pause", hidden=True),
         class_="fresh",
     )
-    return element("header", brand, find, fresh)
+    return element("header", brand, search_form, updated_at)
 
 
-def _verdict(seen: Overview, verdict: str, state: str) -> Markup:
-    heard = sum(it.is_heard for it in seen.members)
+def _summary(view: Overview, summary: str, state: str) -> Markup:
+    """Return the coloured banner at the top, with the overall state and the main counts."""
+    heard = sum(it.is_heard for it in view.members)
     facts = [
-        ("addresses held", "#addresses", f"{seen.held:,} of {seen.addresses.all:,}"),
-        ("members heard", "#members", f"{heard} of {len(seen.members)}") if seen.members else None,
-        ("backends up", "#balancers", f"{seen.backends_up:,} of {seen.backends:,}") if seen.backends else None,
-        ("connection" + "s" * (seen.connections[-1] != 1), "#graphs", f"{seen.connections[-1]:,}")
-        if seen.balancers.all
+        ("addresses held", "#addresses", f"{view.held:,} of {view.addresses.all:,}"),
+        ("members heard", "#members", f"{heard} of {len(view.members)}") if view.members else None,
+        ("backends up", "#balancers", f"{view.backends_up:,} of {view.backends:,}") if view.backends else None,
+        ("connection" + "s" * (view.connections[-1] != 1), "#graphs", f"{view.connections[-1]:,}")
+        if view.balancers.all
         else None,
     ]
     shown = (
@@ -134,7 +146,7 @@ def _verdict(seen: Overview, verdict: str, state: str) -> Markup:
     )
     return element(
         "section",
-        element("h1", element("span", verdict, role="status")),
+        element("h1", element("span", summary, role="status")),
         element("dl", *shown),
         id="verdict",
         class_=state,
@@ -152,9 +164,9 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
             element("p", element("small", f"reported by {', '.join(it.nodes)}")) if set(it.nodes) - {node} else None,
             class_="bad" if it.is_urgent else "warn",
         )
-        for it in problems[:MOST_PROBLEMS]
+        for it in problems[:MAX_PROBLEMS]
     )
-    more = len(problems) - MOST_PROBLEMS
+    more = len(problems) - MAX_PROBLEMS
     return element(
         "section",
         element("h2", "Problems", class_="hidden") if problems else None,
@@ -165,33 +177,34 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
     )
 
 
-def _graphs(seen: Overview) -> Markup:
-    watched = min(max(seen.now - seen.watched_since, SHORTEST_SECONDS), DAY_SECONDS)
+def _graphs(view: Overview) -> Markup:
+    """Return the graph of recent failovers, and the graph of open connections."""
+    watched = min(max(view.now - view.watched_since, MIN_GRAPH_SECONDS), DAY_SECONDS)
     period = watched / PERIODS
-    since = "24 h" if watched == DAY_SECONDS else span(watched)
-    counts = counted(seen.takeovers, seen.now, periods=PERIODS, seconds=period)
+    since = "24 h" if watched == DAY_SECONDS else format_duration(watched)
+    counts = count_failovers(view.failovers, view.now, periods=PERIODS, seconds=period)
     titles = [
-        f"from {moment(seen.now - watched + number * period)[11:19]}: {_number(count, 'takeover')}"
+        f"from {format_time(view.now - watched + number * period)[11:19]}: {_count_of(count, 'failover')}"
         for number, count in enumerate(counts)
     ]
-    takeovers = _number(sum(counts), "takeover")
-    sampled = span(seen.now - seen.connections_since)
+    failovers = _count_of(sum(counts), "failover")
+    sampled = format_duration(view.now - view.connections_since)
     connections = _figure(
-        _number(seen.connections[-1], "connection"),
-        f"at most {max(seen.connections):,} in the last {sampled}",
-        line(seen.connections, f"open connections in the last {sampled}", is_filled=True),
+        _count_of(view.connections[-1], "connection"),
+        f"at most {max(view.connections):,} in the last {sampled}",
+        line(view.connections, f"open connections in the last {sampled}", is_filled=True),
         f"{sampled} ago",
     )
     return element(
         "section",
         element("h2", "Graphs", class_="hidden"),
         _figure(
-            takeovers,
+            failovers,
             f"in the last {since}",
-            bars(counts, titles, f"{takeovers}, of the last {since}"),
+            bars(counts, titles, f"{failovers}, of the last {since}"),
             f"{since} ago",
         ),
-        connections if seen.balancers.all else None,
+        connections if view.balancers.all else None,
         id="graphs",
         data_live=True,
     )
@@ -206,7 +219,7 @@ def _section(
     name: str,
     title: str,
     content: Markup | None,
-    seen: Overview,
+    view: Overview,
     rows: Table[object] | None = None,
     note: Content = None,
     nothing: str = "none",
@@ -216,7 +229,7 @@ def _section(
     if rows is not None and not rows.all:
         content = None
     elif rows is not None and len(rows.rows) < rows.all:
-        below = _more(seen, len(rows.rows), rows.fitting, rows.all)
+        below = _more(view, len(rows.rows), rows.matching, rows.all)
     return element(
         "section",
         element("h2", title, element("small", note) if note is not None and content is not None else None),
@@ -227,46 +240,47 @@ def _section(
     )
 
 
-def _more(seen: Overview, shown: int, fitting: int, count: int) -> Markup:
-    words = {"q": seen.row_filter.words} if seen.row_filter.words else {}
-    if shown < fitting:
-        said = f"{shown:,} of {fitting:,} are shown, those with problems first. "
-        more = element("a", f"Show up to {MOST_ROWS:,}", href=f"/?{urlencode({**words, 'all': '1'})}")
-        return join(said, more if seen.row_filter.most < MOST_ROWS else "Use the filter to find others.")
-    return join(f"{fitting:,} of {count:,} fit the filter. ", element("a", "Show all", href="/"))
+def _more(view: Overview, shown: int, matching: int, count: int) -> Markup:
+    """Return the note below a table that says how many rows are hidden, with a link that shows them."""
+    words = {"q": view.row_filter.words} if view.row_filter.words else {}
+    if shown < matching:
+        message = f"{shown:,} of {matching:,} are shown, those with problems first. "
+        more = element("a", f"Show up to {MAX_ROWS:,}", href=f"/?{urlencode({**words, 'all': '1'})}")
+        return join(message, more if view.row_filter.max_rows < MAX_ROWS else "Use the filter to find others.")
+    return join(f"{matching:,} of {count:,} fit the filter. ", element("a", "Show all", href="/"))
 
 
-def _missing(silent: Sequence[str]) -> Content:
+def _unreachable_note(unreachable: Sequence[str]) -> Content:
     """Name the nodes whose load balancers are not shown."""
-    return f"without those on {', '.join(silent)}, whose pages this one cannot ask" if silent else None
+    return f"without those on {', '.join(unreachable)}, whose pages this one cannot ask" if unreachable else None
 
 
-def _parts(seen: Overview) -> Markup:
+def _plugins(view: Overview) -> Markup:
     return element(
         "section",
         element(
             "details",
-            element("summary", element("h2", "Parts of this node"), f" {len(seen.parts)}"),
-            tables.parts(seen.parts),
+            element("summary", element("h2", "Plugins of this node"), f" {len(view.plugins)}"),
+            tables.plugins(view.plugins),
         ),
         id="parts",
         data_live=True,
     )
 
 
-def _footer(seen: Overview, *, can_leave: bool) -> Markup:
-    since = f" since {moment(seen.config_since)}" if seen.config_since else ""
+def _footer(view: Overview, *, can_sign_out: bool) -> Markup:
+    since = f" since {format_time(view.config_since)}" if view.config_since else ""
     facts = (
-        f"kubevip {seen.version}",
-        f"up {span(seen.up_seconds)}",
-        f"configuration {seen.config or 'unknown'}{since}",
-        f"fence {seen.fence}" if seen.fence else "",
+        f"kubevip {view.version}",
+        f"up {format_duration(view.up_seconds)}",
+        f"configuration {view.config or 'unknown'}{since}",
+        f"fence {view.fence}" if view.fence else "",
     )
-    leave = element("form", element("button", "Sign out"), method="post", action="/sign-out") if can_leave else None
+    leave = element("form", element("button", "Sign out"), method="post", action="/sign-out") if can_sign_out else None
     return element("footer", element("p", " · ".join(filter(None, facts)), id="facts", data_live=True), leave)
 
 
-def _number(count: int, thing: str) -> str:
+def _count_of(count: int, thing: str) -> str:
     return f"{count:,} {thing}" if count == 1 else f"{count:,} {thing}s"
 
 
@@ -288,7 +302,7 @@ def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str
             autofocus=True,
         ),
         element("button", "Sign in"),
-        element("p", "It stands in the file that tokenFile names on this node.", class_="quiet"),
+        element("p", "The token is in the file that tokenFile names on this node.", class_="quiet"),
         method="post",
         action="/sign-in",
         class_="sign-in",
@@ -299,8 +313,8 @@ def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str
 def message_page(node: str, assets: Mapping[str, str], title: str, text: str, *, to: str = "") -> str:
     """Return a page with one message. If `to` is set, the page redirects there immediately."""
     link = element("a", title if to else "To the page", href=to or "/")
-    said = element("div", element("h1", title), element("p", text), link, class_="sign-in")
-    return _small_page(f"{title} · {node} · kubevip", assets, said, to=to)
+    message = element("div", element("h1", title), element("p", text), link, class_="sign-in")
+    return _small_page(f"{title} · {node} · kubevip", assets, message, to=to)
 
 
 def _small_page(title: str, assets: Mapping[str, str], content: Markup, *, to: str = "") -> str:
@@ -311,6 +325,6 @@ def _small_page(title: str, assets: Mapping[str, str], content: Markup, *, to: s
     )
 
 
-def _with_commands(said: str) -> Markup:
+def _with_commands(message: str) -> Markup:
     """Render text between backticks as `<code>`."""
-    return join(*(element("code", it, class_="code") if at % 2 else it for at, it in enumerate(said.split("`"))))
+    return join(*(element("code", it, class_="code") if at % 2 else it for at, it in enumerate(message.split("`"))))

@@ -1,10 +1,14 @@
-"""The tables of the page. On a narrow screen each row becomes a card, whose cells show their column's name."""
+"""Renders the tables of the status page: virtual IPs, failovers, members, BGP routers, load balancers and plugins.
+
+In these functions, `pages` maps a node's name to the URL of its own status page, and `now` is the wall-clock time. On a
+narrow screen each row becomes a card, whose cells show their column's name.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_web._facts.words import millis, moment, span
+from kubevip_web._facts.words import format_duration, format_milliseconds, format_time
 from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
 
@@ -12,106 +16,99 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, RouteRow, ServiceRow
-    from kubevip_web._facts.history import Takeover
+    from kubevip_web._facts.history import Failover
     from kubevip_web._facts.rows import Address, Balancer
 
-    Line = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
+    Row = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
 
 #: The maximum number of routes shown per load balancer. Routes whose backends are all down come first.
-_MOST_ROUTES = 24
+_MAX_ROUTES = 24
 
 
 def addresses(rows: Sequence[Address], now: float, pages: Mapping[str, str]) -> Markup:
     """Return the table of addresses: the holder of each, since when and why."""
     longest = max((it.outage_total_ms or 0 for it in rows), default=0)
 
-    def line_of(it: Address) -> Line:
-        name = join(element("b", it.address, class_="code"), _aside(it.name))
+    def row_of(it: Address) -> Row:
+        name = join(element("b", it.address, class_="code"), _small_print(it.name))
         since = ago(it.since, now, is_older=it.is_older)
         cells = [name, _holder(it, pages), since, it.why or None, outage(it.outage_ms, it.outage_total_ms, longest)]
         return cells, not it.holder and not it.is_shared
 
-    return table(("Address", "Held by", "Since", "Why", "Last outage"), map(line_of, rows))
+    return table(("Address", "Held by", "Since", "Why", "Last outage"), map(row_of, rows))
 
 
 def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
     if not address.holder:
         return badge("not this node", "quiet") if address.is_shared else badge("nobody", "bad")
     here = badge("this node", "here") if address.is_here else None
-    others = _aside("and every other fit node" * address.is_shared)
+    others = _small_print("and every other fit node") if address.is_shared else None
     return join(node(address.holder, pages), here, others, _trouble(address.trouble))
 
 
-def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -> Markup:
+def failovers(found: Sequence[Failover], now: float, pages: Mapping[str, str]) -> Markup:
     """Return the table of failovers with their outage times, newest first."""
     longest = max((it.total_ms or 0 for it in found), default=0)
 
-    def line_of(it: Takeover) -> Line:
+    def row_of(it: Failover) -> Row:
         more = it.count - len(it.groups)
         groups = join(element("b", ", ".join(it.groups)), f" and {more:,} more" if more else None)
         waited = outage(it.outage_ms, it.total_ms, longest)
         return [ago(it.at, now, suffix=" ago"), groups, node(it.holder, pages), it.why or None, waited], False
 
-    return table(("When", "What", "To", "Why", "Outage"), map(line_of, reversed(found)))
+    return table(("When", "What", "To", "Why", "Outage"), map(row_of, reversed(found)))
 
 
 def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Markup:
     """Return the table of election members, with their connection state as the node `own` sees it."""
 
-    def line_of(it: MemberRow) -> Line:
+    def row_of(it: MemberRow) -> Row:
         name = it.name
         address = it.address
         heard_ms = it.heard_ms
         state = it.state + (", witness" if it.is_witness else "")
         return [
-            join(node(name or address, pages), _aside(address if name else "")),
-            join(_state(state, is_well=it.is_heard), _trouble(it.problem)),
-            "this node" if name == own else (f"{millis(heard_ms)} ago" if heard_ms is not None else None),
-            millis(it.rtt_ms) or None,
+            join(node(name or address, pages), _small_print(address if name else "")),
+            join(_state(state, is_healthy=it.is_heard), _trouble(it.problem)),
+            "this node" if name == own else (f"{format_milliseconds(heard_ms)} ago" if heard_ms is not None else None),
+            format_milliseconds(it.rtt_ms) or None,
             it.version or None,
         ], not it.is_heard
 
-    return table(("Member", "State", "Last heard", "Round trip", "Version"), map(line_of, rows))
+    return table(("Member", "State", "Last heard", "Round trip", "Version"), map(row_of, rows))
 
 
 def routers(rows: Iterable[PeerRow], now: float) -> Markup:
     """Return the table of this node's BGP peers."""
 
-    def line_of(it: PeerRow) -> Line:
-        is_well = it.state == "established"
+    def row_of(it: PeerRow) -> Row:
+        is_healthy = it.state == "established"
         return [
-            join(element("b", it.name), _aside(f"{it.address}, AS {it.asn}")),
-            join(_state(it.state, is_well=is_well), _trouble(it.problem)),
+            join(element("b", it.name), _small_print(f"{it.address}, AS {it.asn}")),
+            join(_state(it.state, is_healthy=is_healthy), _trouble(it.problem)),
             ago(it.since, now),
             it.bfd,
             f"{it.routes_sent or 0:,}",
-        ], not is_well
+        ], not is_healthy
 
-    return table(("Router", "State", "Since", "BFD", "Routes sent"), map(line_of, rows))
+    return table(("Router", "State", "Since", "BFD", "Routes sent"), map(row_of, rows))
 
 
 def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) -> Markup:
     """Return the table of load balancers, with their connections and backends."""
 
-    def line_of(it: Balancer) -> Line:
+    def row_of(it: Balancer) -> Row:
+        routes = sorted(it.listener.routes, key=lambda route: bool(route.backends_up or not route.backends))
         cells = [
-            join(element("b", it.listener.name), _aside(f"{it.listener.on} {it.listener.proxy}")),
+            join(element("b", it.listener.name), _small_print(f"{it.listener.on} {it.listener.proxy}")),
             node(it.node, pages),
             _connections(it.listener, it.samples),
-            join(
-                _servers(it, now),
-                *map(
-                    _route,
-                    sorted(it.listener.routes, key=lambda route: bool(route.backends_up or not route.backends))[
-                        :_MOST_ROUTES
-                    ],
-                ),
-            ),
+            join(_servers(it, now), *map(_route, routes[:_MAX_ROUTES])),
         ]
-        has_dark_route = any(route.backends and not route.backends_up for route in it.listener.routes)
-        return cells, bool(it.listener.problem) or (it.count > 0 and not it.up) or has_dark_route
+        has_route_down = any(route.backends and not route.backends_up for route in it.listener.routes)
+        return cells, bool(it.listener.problem) or (it.count > 0 and not it.up) or has_route_down
 
-    return table(("Load balancer", "On", "Connections", "Backends"), map(line_of, rows))
+    return table(("Load balancer", "On", "Connections", "Backends"), map(row_of, rows))
 
 
 def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
@@ -125,9 +122,9 @@ def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
     return join(
         element("b", f"{listener.connections:,}"),
         element("span", line(samples, "open connections over time"), class_="spark") if is_used else None,
-        _aside(f"{listener.accepted:,} since it listens"),
-        _aside(waiting and f"{waiting:,} wait for a backend"),
-        _aside(errors and f"connect errors: {errors:,}"),
+        _small_print(f"{listener.accepted:,} since it listens"),
+        _small_print(waiting and f"{waiting:,} wait for a backend"),
+        _small_print(errors and f"connect errors: {errors:,}"),
         _requests(listener.requests),
         _trouble(listener.problem or listener.warning),
     )
@@ -145,7 +142,7 @@ def _requests(requests: RequestsRow | None) -> Markup | None:
         return None
     classes = ", ".join(f"{code}: {answered:,}" for code, answered in requests.by_class.items() if answered)
     seconds = requests.latency.sum_seconds if requests.latency else 0.0
-    return _aside(f"{count:,} requests ({classes}), {millis(1000 * seconds / count)} on average")
+    return _small_print(f"{count:,} requests ({classes}), {format_milliseconds(1000 * seconds / count)} on average")
 
 
 def _servers(balancer: Balancer, now: float) -> Markup | None:
@@ -176,28 +173,28 @@ def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
         return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
     if is_expected:
         return element("li", f"{name} not in use", requests, class_="quiet", title=reason)
-    how_long = f" {span(now - since)}" if since is not None else ""
+    how_long = f" {format_duration(now - since)}" if since is not None else ""
     why = f": {reason}" if reason else ""
     return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
 
 
-def parts(rows: Iterable[ServiceRow]) -> Markup:
-    """Return the table of the services and agents that this node consists of."""
+def plugins(rows: Iterable[ServiceRow]) -> Markup:
+    """Return the table of the plugins that run on this node, with their states."""
 
-    def line_of(it: ServiceRow) -> Line:
-        is_well = it.state in ("open", "running")
-        return [f"{it.kind} {it.name}", it.provider, _state(it.state, is_well=is_well)], not is_well
+    def row_of(it: ServiceRow) -> Row:
+        is_healthy = it.state in ("open", "running")
+        return [f"{it.kind} {it.name}", it.provider, _state(it.state, is_healthy=is_healthy)], not is_healthy
 
-    return table(("Service", "Plugin", "State"), map(line_of, rows))
+    return table(("Service", "Plugin", "State"), map(row_of, rows))
 
 
-def table(columns: Sequence[str], lines: Iterable[Line]) -> Markup:
+def table(columns: Sequence[str], rows: Iterable[Row]) -> Markup:
     """Return a table with explicit ARIA roles, because browsers drop implicit roles when CSS changes the layout."""
     head = (element("th", it, scope="col", role="columnheader") for it in columns)
     return element(
         "table",
         element("thead", element("tr", *head, role="row"), role="rowgroup"),
-        element("tbody", *(_row(columns, cells, is_bad=is_bad) for cells, is_bad in lines), role="rowgroup"),
+        element("tbody", *(_row(columns, cells, is_bad=is_bad) for cells, is_bad in rows), role="rowgroup"),
         role="table",
     )
 
@@ -230,7 +227,10 @@ def ago(at: float | None, now: float, *, is_older: bool = False, suffix: str = "
         return None
     prefix = "more than " if is_older else ""
     return element(
-        "time", f"{prefix}{span(now - at)}{suffix}", _aside(moment(at)), datetime=moment(at).replace(" UTC", "Z")
+        "time",
+        f"{prefix}{format_duration(now - at)}{suffix}",
+        _small_print(format_time(at)),
+        datetime=format_time(at).replace(" UTC", "Z"),
     )
 
 
@@ -238,16 +238,16 @@ def outage(parts: Sequence[float], total: float | None, longest: float) -> Marku
     """Return how long an address had no holder, with a bar of the phases."""
     if total is None:
         return None
-    return join(millis(total), element("span", phases(parts, longest), class_="phases") if parts else None)
+    return join(format_milliseconds(total), element("span", phases(parts, longest), class_="phases") if parts else None)
 
 
-def _state(state: str, *, is_well: bool) -> Markup:
-    return badge(state or "unknown", "good" if is_well else "bad")
+def _state(state: str, *, is_healthy: bool) -> Markup:
+    return badge(state or "unknown", "good" if is_healthy else "bad")
 
 
 def _trouble(problem: str) -> Markup | None:
     return element("span", problem, class_="trouble") if problem else None
 
 
-def _aside(remark: str | int) -> Markup | None:
+def _small_print(remark: str | int) -> Markup | None:
     return element("small", remark) if remark else None
