@@ -1,4 +1,8 @@
-"""The metrics under the names that kube-vip 1.2 uses, for its dashboards and alert rules."""
+"""Exports metrics under the names that kube-vip 1.2 uses, so that its dashboards and alert rules keep working.
+
+The key `kubeVipNames` enables these metrics. Where kube-vip reports a Lease, kubevip reports a group, which is a set of
+virtual IPs that fail over together.
+"""
 
 from __future__ import annotations
 

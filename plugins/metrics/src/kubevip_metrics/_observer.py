@@ -1,4 +1,8 @@
-"""Counts events, and serves them with the current state as `/metrics`; also serves `/livez` and `/readyz`."""
+"""Serves `/metrics` for Prometheus, and the probes `/livez` and `/readyz`.
+
+`Metrics` is an observer: kubevip calls its `notify` for every event on the node, such as a failover, and it counts
+these events. The metrics of the current state are computed from the node's status on each scrape.
+"""
 
 from __future__ import annotations
 
@@ -37,47 +41,49 @@ class Metrics:
     def __init__(self, *, kube_vip_names: bool = False) -> None:
         # Otherwise each counter gets an additional `_created` series, which few systems use.
         disable_created_metrics()  # type: ignore[no-untyped-call]
-        self._counted = CollectorRegistry()
-        ProcessCollector(registry=self._counted)
-        self._takeovers = Counter(
+        self._registry = CollectorRegistry()
+        ProcessCollector(registry=self._registry)
+        self._failovers = Counter(
             "kubevip_takeovers_total",
             "Groups that this node began to lead, by cause.",
             ("cause",),
-            registry=self._counted,
+            registry=self._registry,
         )
         self._outages = Histogram(
             "kubevip_outage_seconds",
             "How long nobody held a virtual IP before this node took it over.",
-            registry=self._counted,
+            registry=self._registry,
             buckets=_BUCKETS,
         )
         self._phases = Histogram(
             "kubevip_outage_phase_seconds",
             "How long each phase of an outage took: detecting, electing, adding the address, announcing it.",
             ("phase",),
-            registry=self._counted,
+            registry=self._registry,
             buckets=_BUCKETS,
         )
         self._announcements = Counter(
-            "kubevip_vip_announcements_total", "Virtual IPs that this node added and announced.", registry=self._counted
+            "kubevip_vip_announcements_total",
+            "Virtual IPs that this node added and announced.",
+            registry=self._registry,
         )
         self._withdrawals = Counter(
-            "kubevip_vip_withdrawals_total", "Virtual IPs that this node withdrew.", registry=self._counted
+            "kubevip_vip_withdrawals_total", "Virtual IPs that this node withdrew.", registry=self._registry
         )
         self._health_changes = Counter(
             "kubevip_vip_health_changes_total",
             "How often a virtual IP became well, degraded or failed here.",
             ("level",),
-            registry=self._counted,
+            registry=self._registry,
         )
         self._check_changes = Counter(
             "kubevip_node_check_changes_total",
             "How often this node began to pass or to fail the health check of a group.",
             ("result",),
-            registry=self._counted,
+            registry=self._registry,
         )
         for counter, values in (
-            (self._takeovers, Cause.KINDS),
+            (self._failovers, Cause.KINDS),
             (self._phases, PHASES),
             (self._health_changes, ("good", "degraded", "failed")),
             (self._check_changes, ("fit", "unfit")),
@@ -91,12 +97,13 @@ class Metrics:
         match event.name:
             case "leading":
                 kind = event.fields.get("kind")
-                self._takeovers.labels(kind if kind in Cause.KINDS else "other").inc()
+                self._failovers.labels(kind if kind in Cause.KINDS else "other").inc()
             case "announced":
                 self._announcements.inc()
-                if parts := cast("tuple[float, ...]", event.fields.get("outage_ms", ())):
-                    self._outages.observe(sum(parts) / 1000)
-                    for phase, milliseconds in zip(PHASES, parts, strict=True):
+                phase_ms = cast("tuple[float, ...]", event.fields.get("outage_ms", ()))
+                if phase_ms:
+                    self._outages.observe(sum(phase_ms) / 1000)
+                    for phase, milliseconds in zip(PHASES, phase_ms, strict=True):
                         self._phases.labels(phase).observe(milliseconds / 1000)
             case "withdrawn":
                 self._withdrawals.inc()
@@ -118,7 +125,7 @@ class Metrics:
         """Yield all metrics: those derived from the JSON status, and the event counters."""
         status = read_status(answer)
         yield from state_metrics(status)
-        yield from self._counted.collect()
+        yield from self._registry.collect()
         if self._kube_vip is not None:
             yield from self._kube_vip.collect(status)
 

@@ -1,4 +1,11 @@
-"""Derives the metrics of the current state from the node's status."""
+"""Converts the node's status (the data of `kubevip status`) into Prometheus metrics, on each scrape.
+
+The status is a tree of rows: elections have members, listeners have backends, and so on. `_Table` pairs such rows with
+their label values, so that each metric below needs only a name, a help text and a function that reads the value.
+
+A group is a set of virtual IPs that fail over together, and its holder is the node that has them. A listener is a
+socket of a load balancer. A service is a running plugin, such as an announcer, which attracts a virtual IP's traffic.
+"""
 
 from __future__ import annotations
 
@@ -75,14 +82,16 @@ class _Table(Generic[RowT]):
         """Return a histogram; a row without one has no samples."""
         family = HistogramMetricFamily(name, documentation, labels=self.labels)
         for values, row in self.labelled:
-            if (counted := read(row)) is not None:
-                buckets = [it for it in counted.within_seconds.items() if it[0].replace(".", "", 1).isdecimal()]
-                family.add_metric(values, [*buckets, ("+Inf", counted.count_)], counted.sum_seconds)
+            histogram = read(row)
+            if histogram is not None:
+                buckets = [it for it in histogram.within_seconds.items() if it[0].replace(".", "", 1).isdecimal()]
+                family.add_metric(values, [*buckets, ("+Inf", histogram.count_)], histogram.sum_seconds)
         return family
 
     def _fill(self, family: GaugeMetricFamily | CounterMetricFamily, value: Callable[[RowT], float | None]) -> Metric:
         for values, row in self.labelled:
-            if (found := value(row)) is not None:
+            found = value(row)
+            if found is not None:
                 family.add_metric(values, found)
         return family
 
@@ -126,7 +135,7 @@ def _node(node: _Table[Status]) -> Iterator[Metric]:
     )
     yield node.gauge(
         "kubevip_fence_up",
-        "Whether the kernel silences addresses whose lease is over.",
+        "Whether the kernel blocks addresses whose lease has expired.",
         lambda it: not it.unfenced if it.fence else None,
     )
 
@@ -182,11 +191,11 @@ def _peers(table: _Table[PeerRow]) -> Iterator[Metric]:
     table = table.label(announcer=lambda it: it.announcer, peer=lambda it: it.name, address=lambda it: it.address)
     yield table.gauge(
         "kubevip_peer_up",
-        "Whether the BGP peering with a router is established.",
+        "Whether the BGP session with a router is established.",
         lambda it: it.state == "established",
     )
     yield table.gauge(
-        "kubevip_peer_since_timestamp_seconds", "Since when a peering is established, or down.", lambda it: it.since
+        "kubevip_peer_since_timestamp_seconds", "Since when a BGP session is established, or down.", lambda it: it.since
     )
     yield table.gauge(
         "kubevip_peer_routes_sent", "How many routes a router has of this node.", lambda it: it.routes_sent
@@ -319,7 +328,7 @@ def _requests(kind: str, requests: _Table[RequestsRow]) -> Iterator[Metric]:
     )
     yield requests.histogram(
         f"kubevip_{kind}_http_request_duration_seconds",
-        f"The time from the head of a request to the head of the {kind}'s response.",
+        f"The time from the headers of a request to the headers of the {kind}'s response.",
         lambda it: it.latency,
     )
 
@@ -362,9 +371,9 @@ def _services(node: _Table[Status]) -> Iterator[Metric]:
         'Answers of the API of Kubernetes to an election, by HTTP status; "none" counts requests without one.',
         lambda it: it.answers,
     )
-    parts = node.expand(lambda it: it.services + it.agents)
-    parts = parts.label(kind=lambda it: it.kind, name=lambda it: it.name, provider=lambda it: it.provider)
-    yield parts.gauge(
+    plugins = node.expand(lambda it: it.services + it.agents)
+    plugins = plugins.label(kind=lambda it: it.kind, name=lambda it: it.name, provider=lambda it: it.provider)
+    yield plugins.gauge(
         "kubevip_service_up",
         "Whether an election, announcer, proxy, source or observer is open, or an agent runs well.",
         lambda it: it.state in ("open", "running"),
@@ -377,6 +386,7 @@ def _seconds(milliseconds: float | None) -> float | None:
 
 def _outage_phases(vip: VipRow) -> Iterable[tuple[str, float | None]]:
     """Return each phase of the last outage with its milliseconds; the whole outage if its phases are not known."""
-    if (outage := vip.last_outage) is None:
+    outage = vip.last_outage
+    if outage is None:
         return ()
     return zip(PHASES, outage.parts, strict=False) if outage.parts else [("unknown", outage.milliseconds)]

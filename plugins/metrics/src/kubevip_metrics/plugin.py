@@ -1,4 +1,9 @@
-"""The observer "metrics": this node's metrics for Prometheus, and probes for liveness and readiness."""
+"""Registers the Prometheus endpoint as the observer "metrics". An observer is a plugin that reports on a node.
+
+The `Provider` at the end gives kubevip the functions to call: `open` runs the server, `describe` serves `kubevip check`
+and `kubevip plan`, and `examine` serves `kubevip doctor`. Their `Outlook` argument has what these commands know about
+the node, such as the status of a running daemon.
+"""
 
 from __future__ import annotations
 

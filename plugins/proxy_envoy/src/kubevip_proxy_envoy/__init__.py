@@ -1,1 +1,1 @@
-"""HTTP/2 and gRPC balancing by Envoy for kubevip."""
+"""A kubevip plugin that runs Envoy to balance HTTP/2, HTTP/3 and gRPC."""

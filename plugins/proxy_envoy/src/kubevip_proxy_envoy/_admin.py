@@ -1,4 +1,8 @@
-"""Reads Envoy's state from its admin socket."""
+"""Reads the state of the Envoy process that kubevip runs, from Envoy's admin API on a Unix socket.
+
+`Engine` polls this API to learn the ports of Envoy's listeners, the backends that are down, and the configuration that
+Envoy has rejected. A cluster is Envoy's name for the backends of one load balancer.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ TIMEOUT_SECONDS = 2.0
 
 
 class _Connection(HTTPConnection):
-    """A connection to a Unix socket."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: Path) -> None:
         super().__init__("envoy", timeout=TIMEOUT_SECONDS)
@@ -41,10 +45,10 @@ class Admin:
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def _get(self, what: str) -> Resource:
+    def _get(self, path: str) -> Resource:
         connection = _Connection(self._path)
         try:
-            connection.request("GET", what)
+            connection.request("GET", path)
             answer: Resource = json.loads(connection.getresponse().read() or b"{}")
         except (HTTPException, ValueError) as error:
             raise OSError(str(error)) from error
@@ -68,7 +72,8 @@ class Admin:
         found: dict[str, str] = {}
         for kind, key in (("dynamic_listeners", "listener"), ("dynamic_active_clusters", "cluster")):
             for config in self._get(f"/config_dump?resource={kind}").get("configs", ()):
-                if details := config.get("error_state", {}).get("details"):
+                details = config.get("error_state", {}).get("details")
+                if details:
                     name = config.get("name") or config.get(key, {}).get("name", "")
                     found[name] = details
         return found

@@ -1,4 +1,8 @@
-"""What a load balancer remembers about its backends: which connections may stay, and how many responses came."""
+"""Tracks the backends of one Envoy load balancer: which connections must be reset, and how many responses came.
+
+Envoy lets a request to a removed backend run for ever, so kubevip resets such connections itself when the drain time is
+over. `BackendConnections` keeps those deadlines. An `End` is a backend's IP address and port.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip import Backend
     from kubevip_netfilter.sock_diag import End
 
-#: Each change of the backends asks for all their addresses, and reading one takes microseconds.
+#: The parser is cached, because every change of the backends parses all their addresses again.
 _read_address = lru_cache(maxsize=20_000)(ip_address)
 
 
@@ -27,8 +31,8 @@ class BackendConnections:
 
     def __init__(self) -> None:
         self._backends: Sequence[Backend] = ()  # the backends whose addresses are known
-        self._former: dict[End, Backend] = {}  # no longer returned by DNS; their connections stay open
-        self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
+        self._former: dict[End, Backend] = {}  # addresses that DNS no longer returns; their connections stay open
+        self._reset_at: dict[End, float] = {}  # when the connections to some backends are reset
 
     def replace(
         self, backends: Sequence[Backend], is_still_named: Callable[[Backend], bool], drain_seconds: float
@@ -40,31 +44,31 @@ class BackendConnections:
         """
         before = self._former | {_endpoint_of(it): it for it in self._backends}
         self._backends = backends
-        ends = set(map(_endpoint_of, backends))
-        self._ends_at = {end: when for end, when in self._ends_at.items() if end not in ends}
-        gone = {end: it for end, it in before.items() if end not in ends}
-        self._former = {end: it for end, it in gone.items() if is_still_named(it)}
-        for end in gone:
-            if end not in self._former:
-                self._ends_at[end] = current_time() + drain_seconds
+        endpoints = set(map(_endpoint_of, backends))
+        self._reset_at = {endpoint: when for endpoint, when in self._reset_at.items() if endpoint not in endpoints}
+        gone = {endpoint: it for endpoint, it in before.items() if endpoint not in endpoints}
+        self._former = {endpoint: it for endpoint, it in gone.items() if is_still_named(it)}
+        for endpoint in gone:
+            if endpoint not in self._former:
+                self._reset_at[endpoint] = current_time() + drain_seconds
         return gone.values()
 
     def finish_now(self, keys: Collection[str]) -> None:
-        """Make the connections to these backends, by `str(backend)`, due to be reset."""
-        self._ends_at |= {_endpoint_of(it): current_time() for it in self._backends if str(it) in keys}
+        """Schedule an immediate reset of the connections to some backends. Each of `keys` is a `str(backend)`."""
+        self._reset_at |= {_endpoint_of(it): current_time() for it in self._backends if str(it) in keys}
 
     def take_finished(self) -> list[End]:
         """Return and forget the backends whose connections are due to be reset."""
         now = current_time()
-        finished = [end for end, when in self._ends_at.items() if when <= now]
-        for end in finished:
-            del self._ends_at[end]
+        finished = [endpoint for endpoint, when in self._reset_at.items() if when <= now]
+        for endpoint in finished:
+            del self._reset_at[endpoint]
         return finished
 
     def find_in_use(self, closed: Collection[str]) -> set[End]:
-        """Return the backends whose connections have to stay. `closed` has the backends that are down and keep none."""
+        """Return the backends whose connections must stay open, which excludes the failed backends in `closed`."""
         current = {_endpoint_of(it) for it in self._backends if str(it) not in closed}
-        return current | self._ends_at.keys() | self._former.keys()
+        return current | self._reset_at.keys() | self._former.keys()
 
 
 class ResponseCounts:
@@ -72,7 +76,7 @@ class ResponseCounts:
 
     def __init__(self) -> None:
         self._counters = {"": Tally(RequestCounts.BOUNDS_SECONDS)}
-        self._readings: dict[str, RequestCounts] = {}  # of the counters that have not changed since
+        self._readings: dict[str, RequestCounts] = {}  # a cache; an entry is dropped when its counter changes
 
     def replace(self, backends: Iterable[Backend], gone: Iterable[Backend]) -> None:
         """Count for `backends` from now on, and move the counts of `gone` to the empty key."""

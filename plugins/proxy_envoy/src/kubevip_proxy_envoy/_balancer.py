@@ -1,4 +1,9 @@
-"""One load balancer in Envoy: its configuration and its health."""
+"""Keeps the state of one load balancer that Envoy serves: its settings, and its health.
+
+Clients connect to kubevip's worker processes (the "front"), which relay each connection to Envoy on loopback. Envoy
+then chooses a backend. `Balancer` resolves the backends' host names and reads the certificate files, and builds
+`Settings` from them, which `Engine` writes to Envoy. It merges the reports of Envoy and the workers into one status.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.sock_diag import End
     from kubevip_proxy_envoy._config import EnvoyOptions
 
-#: For backends without a `healthCheck`: one that accepts no connection is left out, as in `proxy: http`.
+#: The check for a load balancer without `healthCheck`. As in `proxy: http`, a backend must accept connections.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
 
 
@@ -44,7 +49,7 @@ class Balancer:
         self._listener = listener
         self._options = options
         self._pool = pool
-        self._wanted = listener, options  # in force when its files are read
+        self._wanted = listener, options  # the newest edit, which applies once its files have been read
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
         self.connections = BackendConnections()
         self.responses = ResponseCounts()
@@ -56,22 +61,22 @@ class Balancer:
         """The configuration for Envoy; None while a file or the first address of a name is missing."""
         self.is_ready = Event()
         """Set once Envoy serves the load balancer, or cannot serve it because a file is missing."""
-        self._port: int | None = None
+        self._port: int | None = None  # the loopback port on which Envoy serves this load balancer
         self._problem = ""
-        self._down: Collection[str] = ()
-        self._front = ListenerHealth()
+        self._down: Collection[str] = ()  # the backends that fail Envoy's health check
+        self._front_health = ListenerHealth()
 
     @property
     def _check(self) -> BackendCheck:
         return self._listener.health_check or DEFAULT_CHECK
 
     def enter(self) -> None:
-        """Begin to follow the names of its backends, and its files."""
+        """Start to watch the backends' host names and the certificate files for changes."""
         self._watch.enter()
         self._apply_wanted()
 
     def leave(self) -> None:
-        """Stop following them."""
+        """Stop watching the host names and the files."""
         self._watch.leave()
         self._pool.files.forget(self)
 
@@ -79,7 +84,8 @@ class Balancer:
 
     def find_refusal(self, refusals: Mapping[str, str]) -> str:
         """Return why Envoy refused the configuration of this load balancer; "" if Envoy accepted it."""
-        if problem := refusals.get(self.name):
+        problem = refusals.get(self.name)
+        if problem:
             return problem
         problem = refusals.get(self.settings.listener_names(self.name)[-1], "") if self.settings else ""
         return f"http3: {problem}; clients come by HTTP/2 and HTTP/1.1" if problem else ""
@@ -106,6 +112,7 @@ class Balancer:
             self._update()
 
     def _update(self) -> None:
+        """Rebuild `settings` from the resolved backends and the content of the files, and notify the engine."""
         needed = files_of(self._options, self._check)
         known = tuple(it for it in self._watch.backends if self._watch.address(it) is not None)
         if not self._pool.files.has_read(needed) or (self._watch.unchecked() and not known):
@@ -136,11 +143,11 @@ class Balancer:
 
     @property
     def in_front(self) -> tuple[Backend, ...]:
-        """The one backend of the workers: Envoy, if it ever was ready."""
+        """The backends of the workers: only Envoy, or none until Envoy has served this load balancer."""
         return () if self._port is None else (Backend(address="127.0.0.1", port=self._port),)
 
     def set_envoy_state(self, port: int | None, down: Collection[str], problem: str) -> None:
-        """Record Envoy's report on this load balancer, or Envoy's end; `port`: where it serves, if it does."""
+        """Record what Envoy reports about this load balancer. `port` is None while Envoy does not serve it."""
         if port is not None and port != self._port:
             self._port = port
             self.is_ready.set()
@@ -153,13 +160,14 @@ class Balancer:
         self._report_health()
 
     def set_front_health(self, health: ListenerHealth) -> None:
-        """Record the workers' report: their one backend is Envoy."""
-        self._front = health
+        """Record the health report of the workers, whose only backend is Envoy."""
+        self._front_health = health
         self._report_health()
 
     def _report_health(self) -> None:
-        front = self._front
-        is_own = front.is_broken or any(one.is_up for one in front.backends)  # else the problem is Envoy's
+        front = self._front_health
+        # If the workers only fail to reach Envoy, then Envoy's own problem is the better explanation.
+        is_front_problem = front.is_broken or any(one.is_up for one in front.backends)
         reason = "it accepts no connection" if self._check is DEFAULT_CHECK else "it failed its health check"
         down = dict.fromkeys(self._down, reason) | self._watch.down()
         files = files_of(self._options, self._check)
@@ -174,7 +182,7 @@ class Balancer:
             is_unusable=is_all_down or bool(unusable),
             connections=front.connections,
             accepted=front.accepted,
-            problem=unusable or self._problem or (front.problem if is_own else ""),
+            problem=unusable or self._problem or (front.problem if is_front_problem else ""),
             warning="" if unusable else self._pool.files.find_problem(files) or self._watch.find_warning(),
             is_broken=front.is_broken,
             requests=self.responses.read(),

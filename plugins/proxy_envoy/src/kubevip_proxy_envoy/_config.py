@@ -1,4 +1,7 @@
-"""User settings: for the provider, and for each load balancer under `envoy:`."""
+"""The configuration of the Envoy proxy: the section `proxies.envoy`, and the key `envoy` of a load balancer.
+
+The docstrings of the classes and keys appear in the reference manual.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +89,7 @@ class EnvoyOptions:
     @property
     def max_header_kib(self) -> int:
         """`max_header_bytes` in Envoy's unit."""
-        return -(-self.max_header_bytes // 1024)
+        return -(-self.max_header_bytes // 1024)  # rounded up
 
     def __attrs_post_init__(self) -> None:
         problems = find_bad_timeouts(connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout)

@@ -1,4 +1,9 @@
-"""Runs Envoy: starts it, configures it by files, reads its state, and starts it again when it ends."""
+"""Supervises the Envoy process: starts it, configures it, reads its state, and restarts it when it exits.
+
+One Envoy serves all load balancers with `proxy: envoy`. A loop writes their settings to files that Envoy watches, polls
+Envoy's admin API, and passes the result to each `Balancer`. A refusal is Envoy's reason for rejecting a listener or a
+cluster (the backends of one load balancer).
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,7 @@ FAST_POLL_SECONDS = 0.02
 
 #: The pause before an ended Envoy is started again: it doubles from the first value up to the second.
 FIRST_PAUSE_SECONDS = 0.1
-LONGEST_PAUSE_SECONDS = 30.0
+MAX_PAUSE_SECONDS = 30.0
 
 #: Hot restart is off, because it would need a unique id for each Envoy on a machine. Envoy logs errors to kubevip's
 #: log.
@@ -60,7 +65,8 @@ class Engine:
         self._files.write_all({})
         self._requests = RequestLog(self._files.request_log)
         self._balancers: dict[str, Balancer] = {}
-        self._last_name = self._rejection_polls_left = 0
+        self._last_number = 0
+        self._rejection_polls_left = 0  # how many more polls ask Envoy whether it has rejected an edit
         self._has_changed = Event()
         self._has_answered = False
         self._limiter = CapacityLimiter(1)
@@ -68,8 +74,8 @@ class Engine:
 
     def new_name(self) -> str:
         """Return a name that no load balancer had before."""
-        self._last_name += 1
-        return f"kubevip-{self._last_name}"
+        self._last_number += 1
+        return f"kubevip-{self._last_number}"
 
     def add(self, balancer: Balancer) -> None:
         """Add `balancer` to Envoy; its `is_ready` is set when Envoy serves it."""
@@ -87,7 +93,7 @@ class Engine:
 
     async def run(self) -> None:
         """Keep Envoy running until cancelled; Envoy has ended when this returns."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             reason, has_served = await self._run_once()
             for balancer in self._balancers.values():
@@ -150,13 +156,15 @@ class Engine:
                 await self._has_changed.wait()
 
     async def _end_connections(self, pid: int) -> None:
-        """Reset the connections that load balancers are done with, unless another one still uses their backend."""
-        over = {end for balancer in self._balancers.values() for end in balancer.connections.take_finished()}
-        if over:
-            over -= {end for balancer in self._balancers.values() for end in balancer.in_use}
-        if over:
+        """Reset the connections to removed or failed backends, unless another load balancer uses the backend."""
+        finished = {end for balancer in self._balancers.values() for end in balancer.connections.take_finished()}
+        if finished:
+            finished -= {end for balancer in self._balancers.values() for end in balancer.in_use}
+        if finished:
             try:
-                await to_thread.run_sync(reset_connections, pid, over, abandon_on_cancel=True, limiter=self._limiter)
+                await to_thread.run_sync(
+                    reset_connections, pid, finished, abandon_on_cancel=True, limiter=self._limiter
+                )
             except OSError as error:
                 logger.warning(
                     "requests to a backend that is removed or down go on reason=%r: to end them, kubevip needs "
@@ -167,9 +175,10 @@ class Engine:
     def _update_and_read(
         self, balancers: Mapping[str, Settings]
     ) -> tuple[Mapping[str, int], Mapping[str, Sequence[str]], Mapping[str, str]]:
-        """Return the ports of load balancers, the backends that are down, and the refusals; blocks for a moment."""
+        """Write Envoy's files. Return its ports, its failed backends and its refusals. Call this in a thread."""
         if self._files.write_all(balancers):
-            self._rejection_polls_left = 3  # Envoy keeps a listener whose edit it refuses, and takes a moment for that
+            # If Envoy rejects an edit, the old listener stays, and the rejection appears only after a moment.
+            self._rejection_polls_left = 3
         down = self._admin.down()  # lists a cluster only after its first checks
         listening = self._admin.ports()
         is_complete = all(name in listening for own, it in balancers.items() for name in it.listener_names(own))

@@ -1,4 +1,7 @@
-"""Writes the files that Envoy watches. All of it blocks: use a thread."""
+"""Writes the JSON files from which Envoy reads its listeners, routes and clusters (sets of backends).
+
+Envoy watches these files, and applies each change without a restart. The functions block, so call them in a thread.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,9 @@ def private_directory(state_dir: Path) -> Generator[Path]:
     Directories that a killed process left behind are removed too.
     """
     prefix = f"envoy-{os.getpid()}-"
-    for left in state_dir.glob("envoy-*"):
-        if not left.name.startswith(prefix):
-            shutil.rmtree(left, ignore_errors=True)
+    for stale in state_dir.glob("envoy-*"):
+        if not stale.name.startswith(prefix):
+            shutil.rmtree(stale, ignore_errors=True)
     directory = state_dir / f"{prefix}{next(_numbers)}"
     directory.mkdir(mode=0o700)
     try:
@@ -49,31 +52,37 @@ def private_directory(state_dir: Path) -> Generator[Path]:
 
 
 class Files:
-    """Writes the files in `directory`, each in one piece, when their content has changed."""
+    """Writes Envoy's files in `directory`, atomically, and only when the settings have changed."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.request_log = directory / "requests.pipe"
         self._ca_bundle = next((file for file in _CA_BUNDLES if os.path.exists(file)), _CA_BUNDLES[0])
-        self._made: dict[str, tuple[Settings, Resources]] | None = None  # and what they were made of
+        self._written: dict[str, tuple[Settings, Resources]] | None = (
+            None  # by load balancer; None before the first write
+        )
 
     def write_all(self, balancers: Mapping[str, Settings]) -> bool:
-        """Write the resources of load balancers, which are by name; return whether they have changed."""
-        known = self._made or {}
-        made = {
-            name: known[name]
-            if name in known and known[name][0] is it
-            else (it, it.resources(name, self._ca_bundle, self.request_log))
-            for name, it in balancers.items()
-        }
-        if self._made is not None and made.keys() == known.keys() and all(made[name] is known[name] for name in made):
+        """Write the resources of all load balancers, given by name. Return whether anything has changed."""
+        known = self._written or {}
+        current: dict[str, tuple[Settings, Resources]] = {}
+        has_changed = self._written is None or balancers.keys() != known.keys()
+        for name, settings in balancers.items():
+            old_settings, _ = known.get(name, (None, None))
+            if old_settings is settings:
+                current[name] = known[name]
+            else:
+                current[name] = settings, settings.resources(name, self._ca_bundle, self.request_log)
+                has_changed = True
+        if not has_changed:
             return False
-        resources = [it for _, it in made.values()]
+
+        resources = [it for _, it in current.values()]
         # Envoy reads them in any order. A load balancer gets clients once Envoy has its listener and its cluster.
         self.write(ROUTES_FILE, {"resources": [route_table(route for it in resources for route in it.routes)]})
         self.write("clusters.json", {"resources": [it.cluster for it in resources]})
         self.write("listeners.json", {"resources": [listener for it in resources for listener in it.listeners]})
-        self._made = made
+        self._written = current
         return True
 
     def write(self, name: str, content: Resource) -> None:

@@ -1,6 +1,7 @@
-"""Starts Envoy by exec: `python -P -m kubevip_proxy_envoy._launch ENVOY ARGUMENTS...`, run as a `WorkerProcess`.
+"""Starts Envoy so that it cannot outlive kubevip: asks the kernel for a parent-death signal, and then execs Envoy.
 
-Before that it asks the kernel to end the process when its parent ends. Standard library only.
+`Engine` runs `python -P -m kubevip_proxy_envoy._launch ENVOY ARGUMENTS...` as a `WorkerProcess`, which appends two
+arguments: the descriptor of a control socket, and the parent's pid. This module needs only the standard library.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The proxy in the control process: workers accept the clients, and pass their connections on to Envoy.
+"""Implements kubevip's `Proxy` interface with Envoy. kubevip calls it for each listener (a load balancer's port).
 
-Because the workers own the sockets, a listener follows its virtual IP like any other: it opens and closes immediately,
-and connected clients are reset.
+kubevip's own worker processes (the "front") accept the clients, and relay each connection to Envoy on loopback. Because
+the workers own the sockets, a listener opens and closes immediately when its virtual IP moves, and connected clients
+are reset. On a node that does not hold the virtual IP, the listener stands by: Envoy is configured, but the port is
+closed. A `Tenure` is the period during which this node holds the virtual IP.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ class EnvoyProxy:
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
         """Listen and relay while the body runs; see `kubevip.abc.Proxy`."""
-        async with self._balanced(listener, report) as (balancer, front, options):
+        async with self._open_balancer(listener, report) as (balancer, front, options):
             async with serve(self._pool, front, options, balancer.set_front_health, encode=self._encode) as serving:
                 balancer.front = serving
                 yield _Serving(balancer, serving)
@@ -52,7 +54,7 @@ class EnvoyProxy:
     @asynccontextmanager
     async def stand_by(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Standby]:
         """Be ready to listen and relay while the body runs; see `kubevip.abc.SupportsStandby`."""
-        async with self._balanced(listener, report) as (balancer, front, options):
+        async with self._open_balancer(listener, report) as (balancer, front, options):
             async with stand_by(self._pool, front, options, balancer.set_front_health, encode=self._encode) as standby:
                 balancer.front = standby
                 yield _Standby(balancer, standby)
@@ -62,7 +64,7 @@ class EnvoyProxy:
         return {**self._pool.status(), "envoy": self._engine.pid}
 
     @asynccontextmanager
-    async def _balanced(
+    async def _open_balancer(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AsyncGenerator[tuple[Balancer, Listener, Message]]:
         """Let Envoy balance for `listener`; yield the balancer, and the workers' listener with its options."""
@@ -111,7 +113,7 @@ class _Serving:
         self._balancer.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Set how long open connections may continue after the listener closes. A running drain restarts."""
         self._front.set_drain(seconds)
 
 

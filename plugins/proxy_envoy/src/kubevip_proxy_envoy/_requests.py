@@ -1,4 +1,7 @@
-"""Counts Envoy's responses for each backend. Its own statistics have no classes of status or latency for a backend."""
+"""Counts Envoy's responses for each backend, by reading Envoy's access log from a named pipe.
+
+kubevip's status and metrics show status classes and latency per backend, which Envoy's own statistics lack.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class RequestLog:
 
     async def count(self, balancers: Mapping[str, Balancer]) -> None:
         """Count each line for the load balancer that it names, until cancelled."""
-        fd = os.open(self.path, os.O_RDWR | os.O_NONBLOCK)  # with a writer of its own it has no end (fifo(7))
+        fd = os.open(self.path, os.O_RDWR | os.O_NONBLOCK)  # O_RDWR prevents EOF when Envoy exits (fifo(7))
         try:
             rest = b""
             while True:
@@ -40,13 +43,14 @@ class RequestLog:
 
 
 def _count_line(line: str, times: int, balancers: Mapping[str, Balancer]) -> None:
+    """Count a log line that occurred `times` times. `_resources/listeners.py` defines the format."""
     try:
-        name, backend, code, until_head, until_end = line.split()
-        is_own = until_head == "-"  # no backend answered
+        name, backend, code, headers_ms, total_ms = line.split()
+        is_from_envoy = headers_ms == "-"  # no backend answered
         status = int(code)
-        milliseconds = int(until_end if is_own else until_head)
+        milliseconds = int(total_ms if is_from_envoy else headers_ms)
     except ValueError:
-        return  # Envoy was killed within a line
+        return  # Envoy was killed in the middle of a line
     if 100 <= status <= 999 and name in balancers:  # 0: the client left first
         seconds = (milliseconds + 0.5) / 1000  # Envoy rounds down
-        balancers[name].responses.count("" if is_own else backend, status, seconds, times)
+        balancers[name].responses.count("" if is_from_envoy else backend, status, seconds, times)

@@ -1,4 +1,8 @@
-"""An immutable snapshot of one load balancer's settings, which a thread can turn into Envoy resources."""
+"""An immutable snapshot of one load balancer's settings, which a thread can turn into Envoy resources.
+
+`Balancer` makes a new snapshot in the event loop whenever the configuration, a backend's address or a certificate
+changes. The resources are the JSON objects that Envoy reads: listeners, routes and a cluster (the backends).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Resources(NamedTuple):
-    """One load balancer in Envoy's words."""
+    """The Envoy resources of one load balancer."""
 
     listeners: Sequence[Resource]
     routes: Sequence[Resource]
@@ -35,18 +39,19 @@ class Resources(NamedTuple):
 class Settings:
     """The configuration of a load balancer, its resolved backends, and the content of its files."""
 
-    address: IPAddress | None
+    address: IPAddress | None  # None means every address
     port: int
     options: EnvoyOptions
     check: BackendCheck
     backends: Sequence[Backend]
-    contents: Contents
+    contents: Contents  # the text of the certificate, key and CA files
 
     def without_broken_certificates(self) -> Settings | None:
-        """Leave out the certificates that never were usable; None if none is left, or another file is missing."""
+        """Return a copy without unreadable certificates. Return None if none is left, or another file is missing."""
         options = self.options
         if options.tls is not None:
-            if not (usable := tuple(it for it in options.tls.certificates if key_of(it.files) in self.contents)):
+            usable = tuple(it for it in options.tls.certificates if key_of(it.files) in self.contents)
+            if not usable:
                 return None
             options = evolve(options, tls=evolve(options.tls, certificates=usable))
         is_complete = all(key_of(files) in self.contents for files in files_of(options, self.check))
@@ -65,8 +70,8 @@ class Settings:
         options = self.options
         files = {
             Path(file): text.encode()
-            for some in files_of(options, self.check)
-            for file, text in zip(some, self.contents[key_of(some)], strict=True)
+            for pem_files in files_of(options, self.check)
+            for file, text in zip(pem_files, self.contents[key_of(pem_files)], strict=True)
         }
         listeners = [listener(name, options, files, log)]
         if options.http3:
@@ -74,8 +79,8 @@ class Settings:
             listeners.append(
                 quic_listener(self.listener_names(name)[1], name, endpoint, self.port, options, files, log)
             )
-        made = cluster(name, self.backends, options, self.check, files, ca_bundle)
-        return Resources(listeners, routes(name, self.port, options), made)
+        backends_cluster = cluster(name, self.backends, options, self.check, files, ca_bundle)
+        return Resources(listeners, routes(name, self.port, options), backends_cluster)
 
 
 def files_of(options: EnvoyOptions, check: BackendCheck) -> list[PemFiles]:

@@ -1,4 +1,8 @@
-"""Resets Envoy's connections to some backends, as `ss --kill` does. Envoy itself lets every running request finish."""
+"""Resets Envoy's TCP connections to some backends through the kernel, as `ss --kill` does.
+
+kubevip does this when a backend has been removed or has failed, because Envoy itself lets every running request finish.
+An `End` is an IP address and a port.
+"""
 
 from __future__ import annotations
 

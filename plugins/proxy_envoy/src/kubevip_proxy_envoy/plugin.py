@@ -1,4 +1,8 @@
-"""HTTP/2, HTTP/3 and gRPC balancing by Envoy: `proxy: envoy`, for load balancers of `type: http`."""
+"""Registers the proxy "envoy", which balances HTTP/2, HTTP/3 and gRPC for load balancers with `proxy: envoy`.
+
+The `Provider` at the end gives kubevip the functions to call: `open` starts Envoy, and `describe` validates the
+configuration for `kubevip check` and `kubevip plan`. Its `Outlook` argument has the configured load balancers.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,8 @@ def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
     described = describe(config.workers, outlook)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
-        if isinstance(options := balancer.options.get(balancer.proxy), EnvoyOptions):
+        options = balancer.options.get(balancer.proxy)
+        if isinstance(options, EnvoyOptions):
             problems += find_broken_files(balancer, "envoy", find_pem_files(options.tls, options.backend_tls), outlook)
             problems += find_tls_problems(balancer, "envoy", options.tls)
         problems += _refuse_keys_of_check(balancer)
@@ -59,7 +64,8 @@ def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
 
 def _refuse_keys_of_check(balancer: LoadBalancer) -> Iterator[Problem]:
     """Yield a problem for each key of the health check that Envoy has no setting for."""
-    if not isinstance(check := balancer.health_check, BackendCheck):
+    check = balancer.health_check
+    if not isinstance(check, BackendCheck):
         return
     is_http = check.type in ("http", "https")
     keys = {

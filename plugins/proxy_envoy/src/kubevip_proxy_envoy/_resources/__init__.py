@@ -1,1 +1,1 @@
-"""Envoy's configuration, as its files have it (API version 3). Pure."""
+"""Builds Envoy's configuration (API version 3) as JSON values. This package does no I/O."""

@@ -1,4 +1,4 @@
-"""Envoy's bootstrap configuration; all else is in files that it watches."""
+"""Builds the configuration that Envoy reads at start. It names the admin socket, and the files that Envoy watches."""
 
 from __future__ import annotations
 

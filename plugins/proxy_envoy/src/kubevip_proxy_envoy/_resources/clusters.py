@@ -1,4 +1,8 @@
-"""Envoy's clusters: the backends of a load balancer, TLS with them, and their health checks."""
+"""Builds an Envoy cluster, as JSON: the backends of one load balancer, their TLS settings and their health check.
+
+Backends may need different TLS settings. The cluster therefore lists named transports ("plain", "tls NAME" and
+"check"), and each backend, and the health check, selects a transport by its name.
+"""
 
 from __future__ import annotations
 
@@ -49,23 +53,26 @@ def cluster(
     """
     used = [backend for backend in backends if backend.weight]
     endpoints = [
-        {"priority": priority, "lb_endpoints": [_endpoint(one, options, check) for one in some]}
-        for priority, some in enumerate(_by_priority(used))
+        {"priority": priority, "lb_endpoints": [_endpoint(backend, options, check) for backend in group]}
+        for priority, group in enumerate(_by_priority(used))
     ]
+    # Whether the health check uses the same port as the requests.
     is_traffic_port = all(check.port in (None, backend.port) for backend in used)
     transports = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
     tls = options.backend_tls
-    names = {_server_name(one, options) for one in used if _is_encrypted(one)}
-    for one in sorted(names):
-        transports[f"tls {one}"] = _tls_for_requests(one, tls, files, ca_bundle, is_h2=options.http2)
+    names = {_server_name(backend, options) for backend in used if _is_encrypted(backend)}
+    for server_name in sorted(names):
+        transports[f"tls {server_name}"] = _tls_for_requests(server_name, tls, files, ca_bundle, is_h2=options.http2)
+
     health_check = _health_check(check, is_h2=options.http2 and is_traffic_port)
     if check.type not in ("tls", "https"):
         if not is_traffic_port:
             health_check["transport_socket_match_criteria"] = {"transport": "plain"}
     elif check.ca_file or check.host or not is_traffic_port or not all(map(_is_encrypted, used)):
-        asked = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
-        transports["check"] = _tls_for_checks(asked, tls, files, check, is_h2=options.http2 and is_traffic_port)
+        server_name = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
+        transports["check"] = _tls_for_checks(server_name, tls, files, check, is_h2=options.http2 and is_traffic_port)
         health_check["transport_socket_match_criteria"] = {"transport": "check"}
+
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
@@ -79,7 +86,8 @@ def cluster(
             "policy": {"overprovisioning_factor": _OVERPROVISIONING},
         },
         transport_socket_matches=[
-            {"name": title, "match": {"transport": title}, "transport_socket": way} for title, way in transports.items()
+            {"name": title, "match": {"transport": title}, "transport_socket": transport}
+            for title, transport in transports.items()
         ],
         circuit_breakers={"thresholds": [_UNLIMITED]},
         typed_extension_protocol_options=_protocol(options),
@@ -88,8 +96,8 @@ def cluster(
 
 
 def _by_priority(backends: Sequence[Backend]) -> list[list[Backend]]:
-    """Return the main backends, then the backups, which are used while none of the former is up."""
-    groups = [[one for one in backends if one.is_backup is is_backup] for is_backup in (False, True)]
+    """Return the main backends, and then the backups, which Envoy uses only while all main backends are down."""
+    groups = [[backend for backend in backends if backend.is_backup is is_backup] for is_backup in (False, True)]
     return [group for group in groups if group]
 
 
@@ -119,6 +127,7 @@ def _endpoint(backend: Backend, options: EnvoyOptions, check: BackendCheck) -> R
 
 
 def _protocol(options: EnvoyOptions) -> Resource:
+    """Return the HTTP version and the limits for connections to the backends."""
     kind = "extensions.upstreams.http.v3.HttpProtocolOptions"
     version: Resource = {"http_protocol_options": {"enable_trailers": True}}
     if options.http2:
@@ -132,7 +141,7 @@ def _protocol(options: EnvoyOptions) -> Resource:
 
 
 def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
-    """Return the check. Unless it is given a transport, it takes that of the requests to each backend."""
+    """Return Envoy's health check. By default it uses the same transport as the requests to each backend."""
     common: Resource = {
         "interval": span(check.interval),
         "no_traffic_interval": span(check.interval),
@@ -150,7 +159,7 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
         "path": check.path,
         "method": check.method,
         "expected_statuses": [{"start": first, "end": last + 1}],
-        "retriable_statuses": [{"start": 100, "end": 600}],  # else one bad status counts for all of `fall`
+        "retriable_statuses": [{"start": 100, "end": 600}],  # otherwise one bad status marks the backend down
         "receive": expected,
         "response_buffer_size": _ANSWER_BYTES,
         "codec_client_type": "HTTP2" if is_h2 else "HTTP1",
@@ -178,7 +187,7 @@ def _tls_for_requests(
 def _tls_for_checks(
     name: str, tls: BackendTls, files: Mapping[Path, bytes], check: BackendCheck, *, is_h2: bool
 ) -> Resource:
-    """Return the transport of a check that asks for the server `name` ("": none), and has CAs of its own."""
+    """Return the TLS transport of a health check, which has its own CA. `name` is the SNI name, or "" for none."""
     validation = {} if check.ca_file is None else {"trusted_ca": inline(files[check.ca_file])}
     return _transport(name, tls, files, validation, is_h2=is_h2)
 

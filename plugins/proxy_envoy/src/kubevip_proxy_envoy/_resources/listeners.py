@@ -1,6 +1,8 @@
-"""Envoy's listeners: requests come from kubevip's workers on loopback, each connection with its client's address.
+"""Builds the Envoy listeners of one load balancer, as JSON.
 
-HTTP/3 comes by UDP, which those workers do not pass on: for that Envoy itself listens at the virtual IP.
+Clients connect to kubevip's worker processes, which relay each connection to an Envoy listener on loopback, and pass
+the client's address by the PROXY protocol. The workers do not relay UDP, so for HTTP/3 Envoy has a second listener
+directly on the virtual IP.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.options import FrontTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
-#: Protocols that a client may change to: the ones that browsers and kubectl ask for.
+#: The protocols to which a client may upgrade a connection. Browsers and kubectl use these.
 _UPGRADES = ("websocket", "SPDY/3.1")
 
 #: A line for each response, which `RequestLog` counts. Durations are in whole milliseconds.
@@ -42,10 +44,13 @@ def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log:
             "ignore_http_11_upgrade": _match_all_but(_UPGRADES),  # else Envoy answers 403 (RFC 9110 7.8)
         }
         manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
-        made: Resource = {"filters": [manager]}
+        resource: Resource = {"filters": [manager]}
         if options.tls is not None:
-            made["transport_socket"] = {"name": "tls", "typed_config": _context(options.tls, files, "h2", "http/1.1")}
-        return made
+            resource["transport_socket"] = {
+                "name": "tls",
+                "typed_config": _context(options.tls, files, "h2", "http/1.1"),
+            }
+        return resource
 
     chains = [chain(is_trusted=False)]
     if options.trusted_proxies:
@@ -103,6 +108,7 @@ def _match_all_but(words: Sequence[str]) -> list[Resource]:
 
 
 def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted: bool, **fields: Any) -> Resource:
+    """Return the filter that parses HTTP, routes the requests to the cluster `name`, and logs the responses."""
     line = {"text_format_source": {"inline_string": f"{name} {_LOG_LINE}\n"}}
     return extension(
         "http",
@@ -132,8 +138,8 @@ def _own_connections() -> Resource:
         "object_key": "envoy.network.application_protocols",
         "format_string": {"text_format_source": {"inline_string": "http/1.1,client-%CONNECTION_ID%"}},
     }
-    made = extension(OWN_CONNECTIONS, "filters.http.set_filter_state.v3.Config", on_request_headers=[protocols])
-    return {**made, "disabled": True}
+    resource = extension(OWN_CONNECTIONS, "filters.http.set_filter_state.v3.Config", on_request_headers=[protocols])
+    return {**resource, "disabled": True}
 
 
 def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Resource:
@@ -142,10 +148,10 @@ def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Res
         "alpn_protocols": protocols,
         "tls_certificates": [
             {
-                "certificate_chain": inline(files[one.cert_file]),
-                "private_key": inline(files[one.key_file or one.cert_file]),
+                "certificate_chain": inline(files[certificate.cert_file]),
+                "private_key": inline(files[certificate.key_file or certificate.cert_file]),
             }
-            for one in tls.certificates
+            for certificate in tls.certificates
         ],
     }
     if tls.least_version == "1.3":

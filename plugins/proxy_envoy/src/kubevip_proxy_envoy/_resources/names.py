@@ -1,4 +1,4 @@
-"""Builds the typed messages of Envoy's configuration."""
+"""Helpers that build Envoy's configuration. Each resource is a protobuf message in its JSON form."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 #: Any: a JSON value; Envoy itself knows the shape.
 Resource = dict[str, Any]
 
-#: Header fields of one message. Envoy's default of 100 is less than `proxy: http` passes.
+#: The maximum number of headers in a message. Envoy's default of 100 is lower than the limit of `proxy: http`.
 MAX_HEADERS = 1024
 
 
@@ -22,10 +22,10 @@ def extension(name: str, kind: str, **fields: Any) -> Resource:
 
 
 def span(seconds: float) -> str:
-    """Return a duration as JSON of protobuf has it."""
+    """Format a duration as protobuf's JSON form expects it, such as "1.500s"."""
     return f"{seconds:.3f}s"
 
 
 def inline(pem: bytes) -> Resource:
-    """Return the content of a PEM file."""
+    """Return an Envoy data source that embeds the content of a PEM file."""
     return {"inline_string": pem.decode("ascii", "replace")}

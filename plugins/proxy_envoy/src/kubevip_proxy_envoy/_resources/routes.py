@@ -1,7 +1,8 @@
-"""Envoy's routes, which hold the settings that apply per request. New routes also apply to open connections.
+"""Builds Envoy's routes, which have the settings that apply per request. New routes also apply to open connections.
 
 All listeners share one route table, because Envoy uses an inotify instance for each watched file, and a user has only
-128. A listener marks its requests with a header, and the routes of its load balancer match that header.
+128. Each listener therefore marks its requests with a header that names its load balancer, and the routes of that load
+balancer match the header.
 """
 
 from __future__ import annotations
@@ -22,65 +23,71 @@ ROUTES_FILE = "routes.json"
 OWN_CONNECTIONS = "own-connections"
 
 _TABLE = "kubevip"
-_MARK = "x-kubevip-listener"
+_MARK_HEADER = "x-kubevip-listener"
 
 #: How long clients may remember that there is HTTP/3.
-_KNOWN_SECONDS = 86_400
+_ALT_SVC_SECONDS = 86_400
 
 #: The failures after which a request is retried on another backend, because no backend has seen the request.
 _RETRY_ON = "connect-failure,refused-stream,reset-before-request"
 
 #: The headers that tell backends the client's address and host. They replace the client's own headers, unless it is a
 #: trusted proxy.
-_HOP = {
+_FORWARDED_HEADERS = {
     "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "x-forwarded-host": "%REQ(:AUTHORITY)%",
 }
-_FORGED = ["forwarded", "x-forwarded-port", *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto"))]
+#: The headers that are removed unless the client is a trusted proxy, because the client could forge them.
+_UNTRUSTED_HEADERS = [
+    "forwarded",
+    "x-forwarded-port",
+    *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto")),
+]
 
 #: Credentials that authenticate a whole connection: NTLM and Negotiate (RFC 4559 6).
 _CONNECTION_AUTH = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
 
 
 def find_routes(directory: Path) -> Resource:
-    """Return the setting by which a listener follows the table in `directory`."""
+    """Return the listener setting that makes Envoy watch the route table in `directory`."""
     source = {"path_config_source": {"path": str(directory / ROUTES_FILE)}, "resource_api_version": "V3"}
     return {"route_config_name": _TABLE, "config_source": source}
 
 
 def mark_requests(name: str, *, is_trusted: bool) -> Resource:
     """Return the extension that marks the requests of the load balancer `name`; it replaces a client's own mark."""
-    mutation = {"append": _overwrite(_MARK, _mark_of(name, is_trusted))}
+    mutation = {"append": _overwrite(_MARK_HEADER, _mark_of(name, is_trusted))}
     return extension("mark", "http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=[mutation])
 
 
-def route_table(of_all: Iterable[Resource]) -> Resource:
+def route_table(all_routes: Iterable[Resource]) -> Resource:
     """Return the table with the routes of all load balancers."""
-    host = {"name": _TABLE, "domains": ["*"], "routes": [*of_all], "request_headers_to_remove": [_MARK]}
+    host = {"name": _TABLE, "domains": ["*"], "routes": [*all_routes], "request_headers_to_remove": [_MARK_HEADER]}
     return typed("config.route.v3.RouteConfiguration", name=_TABLE, virtual_hosts=[host])
 
 
 def routes(name: str, port: int, options: EnvoyOptions) -> list[Resource]:
     """Return the routes of the load balancer `name` to its cluster; `port` is the one that clients connect to."""
-    made: list[Resource] = []
+    result: list[Resource] = []
     for is_trusted in (False, True):  # both: a connection keeps its mark when `trustedProxies` is removed
         route: Resource = {"route": _action(name, options)}
         if not (is_trusted and options.trusted_proxies):
-            route["request_headers_to_remove"] = _FORGED
-            route["request_headers_to_add"] = [_overwrite(key, value) for key, value in _HOP.items()]
+            route["request_headers_to_remove"] = _UNTRUSTED_HEADERS
+            route["request_headers_to_add"] = [_overwrite(key, value) for key, value in _FORWARDED_HEADERS.items()]
         if options.http3:
-            alt_svc = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_KNOWN_SECONDS}'}}
+            alt_svc = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_ALT_SVC_SECONDS}'}}
             route["response_headers_to_add"] = [alt_svc]
-        is_marked = {"name": _MARK, "string_match": {"exact": _mark_of(name, is_trusted)}}
+        is_marked = {"name": _MARK_HEADER, "string_match": {"exact": _mark_of(name, is_trusted)}}
         if not options.http2:
             enabled = {OWN_CONNECTIONS: typed("config.route.v3.FilterConfig", config={})}
             match = {"prefix": "/", "headers": [is_marked, _CONNECTION_AUTH]}
-            made.append({**route, "match": match, "typed_per_filter_config": enabled})
-        made.append({**route, "match": {"prefix": "/", "headers": [is_marked]}})
-    return made
+            result.append({**route, "match": match, "typed_per_filter_config": enabled})
+        result.append({**route, "match": {"prefix": "/", "headers": [is_marked]}})
+    return result
 
 
 def _action(cluster: str, options: EnvoyOptions) -> Resource:
+    """Return the action that forwards a request to `cluster`, with its timeouts and retries."""
     action: Resource = {
         "cluster": cluster,
         "timeout": "0s",  # no limit for a stream that goes on
