@@ -13,7 +13,7 @@ elections:
     - {name: n2, address: 192.168.0.71}
     - {name: n3, address: 192.168.0.72}
     # Each machine's keys are in /etc/kubevip/pki; `kubevip raft keys init --members n1,n2,n3` makes them.
-# One leadership each; its virtual IPs are held together.
+# The virtual IPs of a group fail over together.
 groups:
   api: {election: raft}
 virtualIPs:

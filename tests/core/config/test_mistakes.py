@@ -141,12 +141,12 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     "space": (
         {"  raft:": "\u00a0 raft:"},
         [
-            "3: \u00a0 raft: there is a no-break space (U+00A0) in it, which looks like a space: type it anew",
+            "3: \u00a0 raft: there is a no-break space (U+00A0) in it, which looks like a space: type it again",
         ],
     ),
     "space after a key": (
         {"port: 6443": "port:\u00a06443"},
-        ["16: there is a no-break space (U+00A0) in it, which looks like a space: type it anew"],
+        ["16: there is a no-break space (U+00A0) in it, which looks like a space: type it again"],
     ),
     "Helm": (
         {"192.0.2.9": "{{ .Values.vip }}", "192.0.2.1}": "{{ .Values.n1 }}}"},

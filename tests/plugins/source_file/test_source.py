@@ -12,7 +12,7 @@ from kubevip import Desired, Feed, Latest, Problem, Snapshot
 from kubevip.errors import ConfigError
 from kubevip.testing import make_host
 from kubevip_source_file import _source
-from kubevip_source_file._reading import look_at, read_configuration
+from kubevip_source_file._reading import read_configuration, read_identity
 from kubevip_source_file._source import FileSource
 from kubevip_source_file.plugin import FILE, FileConfig
 
@@ -188,9 +188,9 @@ async def test_source_waits_when_a_file_is_still_being_written(path: Path, monke
             with path.open("a") as file:
                 file.write("# more\n")
             sizes.append(path.stat().st_size)
-        return look_at(path)
+        return read_identity(path)
 
-    monkeypatch.setattr(_source, "look_at", look)
+    monkeypatch.setattr(_source, "read_identity", look)
     async with running(path) as told:
         await told.until(1, 1)
     assert len(sizes) == 5
@@ -202,12 +202,12 @@ async def test_source_reads_a_file_when_it_never_rests(path: Path, monkeypatch: 
 
     def look(path: Path) -> object:
         replace(path, text_with(next(versions)))
-        return look_at(path)
+        return read_identity(path)
 
-    monkeypatch.setattr(_source, "look_at", look)
+    monkeypatch.setattr(_source, "read_identity", look)
     monkeypatch.setattr(_source, "QUICK_POLL_SECONDS", 0.001)
     async with running(path) as told:
-        await told.until(1, _source.MOST_LOOKS + 1)
+        await told.until(1, _source.MAX_POLLS + 1)
 
 
 async def test_provider_opens_a_source_that_loads(path: Path, tmp_path: Path) -> None:

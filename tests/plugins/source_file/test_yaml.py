@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kubevip.errors import ConfigError
-from kubevip_source_file._text.yaml import DEEPEST, LARGEST_BYTES, read_yaml
+from kubevip_source_file._text.yaml import MAX_DEPTH, MAX_FILE_BYTES, read_yaml
 
 
 def problems_of(data: bytes | str) -> list[str]:
@@ -99,12 +99,12 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1,
     ("data", "problem"),
     [
         (BOMB, "c.yaml:6: more than 400,000 values, aliases counted as what they stand for"),
-        (CHAIN, f"c.yaml:{DEEPEST}: nested deeper than {DEEPEST} levels by alias *a{DEEPEST - 2}"),
-        ("[" * 100_000, f"c.yaml:1: nested deeper than {DEEPEST} levels"),
-        ("- " * 10_000, f"c.yaml:1: nested deeper than {DEEPEST} levels"),
-        ("{a: " * 10_000, f"c.yaml:1: nested deeper than {DEEPEST} levels"),
+        (CHAIN, f"c.yaml:{MAX_DEPTH}: nested deeper than {MAX_DEPTH} levels by alias *a{MAX_DEPTH - 2}"),
+        ("[" * 100_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
+        ("- " * 10_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
+        ("{a: " * 10_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
         ("a: &a [*a]", "c.yaml:1: an alias (*) names no anchor before it; quote a text that begins with *"),
-        (b"x" * (LARGEST_BYTES + 1), "c.yaml: larger than 4 MiB, which no configuration is"),
+        (b"x" * (MAX_FILE_BYTES + 1), "c.yaml: larger than 4 MiB, which no configuration is"),
         (b"a: 1\nb: \xff\n", "c.yaml:2: not UTF-8: byte 0xff; save the file as UTF-8"),
         ("a: 1\n---\nb: 1\n", "c.yaml:2: a second document begins here; a configuration is one document"),
         (

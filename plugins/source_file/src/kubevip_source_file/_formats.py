@@ -1,4 +1,9 @@
-"""Detects whether a file has the native format, has kube-vip's original format, or is not a kubevip configuration."""
+"""Detects whether a file has the native format, has kube-vip's original format, or is not a kubevip configuration.
+
+The native format has the key `apiVersion`. `read_format` passes the parsed YAML to the reader of the right format,
+which returns the desired state (`Desired`): the virtual IPs, load balancers and plugins to run. `Places` maps each key
+to its line in the file, for error messages.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +44,10 @@ def refuse_foreign(data: bytes, file: str) -> None:
 
     :raises ConfigError: for such a file.
     """
-    for product, sign in _FOREIGN.items() if b"apiVersion" not in data else ():
-        if sign.search(data):
+    if b"apiVersion" in data:
+        return
+    for product, pattern in _FOREIGN.items():
+        if pattern.search(data):
             message = f"this is a file of {product}: `kubevip import {file}` prints a configuration that replaces it"
             raise ConfigError([Problem(place=Place(file=file), message=message)])
 
@@ -57,12 +64,13 @@ def read_format(
         desired, warnings = read_native(data, places)
         return desired, (*warnings, *warnings_beside_native(environment))
     if version is not None and isinstance(data.get("kind"), str):
-        raise ConfigError([places.problem(_of_kubernetes(data), "kind")])
+        raise ConfigError([places.problem(_explain_kubernetes_object(data), "kind")])
     if version is not None:
         message = (
             f"expected {API_VERSION}, got {str(version)[:60]!r}; a file without this key is of kube-vip's own format"
         )
         raise ConfigError([places.problem(message, "apiVersion")])
+
     if _has_pools(data):
         raise ConfigError([places.problem(_POOLS_ADVICE, next(iter(data)))])
     native = next((key for key in data if key in _ONLY_NATIVE), None)
@@ -70,6 +78,8 @@ def read_format(
         native = "bindTo"
     if native is None or not _ONLY_ORIGINAL.isdisjoint(key.lower() for key in data):
         return read_original(data, places, environment)
+
+    # The file has native keys but lacks `apiVersion`. Report that, together with the file's other problems.
     mistyped = next((key for key in data if key.lower() == "apiversion"), None)
     if mistyped is not None:
         missing = places.problem('unknown key, did you mean "apiVersion"?', mistyped)
@@ -94,7 +104,7 @@ def _has_pools(data: Mapping[str, object]) -> bool:
     return any(str(key).startswith(("cidr-", "range-")) for table in tables for key in table)
 
 
-def _of_kubernetes(data: Mapping[str, object]) -> str:
+def _explain_kubernetes_object(data: Mapping[str, object]) -> str:
     """Return the error message for a file that contains a Kubernetes object instead of a configuration."""
     kind = str(data["kind"])[:60]
     if kind == "ConfigMap" and _has_pools(data):

@@ -1,4 +1,8 @@
-"""Reads a configuration file, converts it into the desired state, and computes the digests of its text and content."""
+"""Reads a configuration file, and converts it into the desired state (`Desired`): what this node should run.
+
+The result carries two digests. One is of the exact text, to detect a change of the file. The other is of the settings
+that must be equal on all nodes, to detect a node with a different configuration.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from kubevip.errors import ConfigError
 from kubevip_source_file._agreement import digest_of_agreement
 from kubevip_source_file._formats import read_format, refuse_foreign
 from kubevip_source_file._text.text import look_alike, may_have_hints, placeholder
-from kubevip_source_file._text.yaml import LARGEST_BYTES, read_yaml
+from kubevip_source_file._text.yaml import MAX_FILE_BYTES, read_yaml
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -32,7 +36,7 @@ def _identity(status: os.stat_result) -> Identity:
     return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
 
 
-def look_at(path: Path) -> Identity | None:
+def read_identity(path: Path) -> Identity | None:
     """Return the current `Identity` of the file, or None if the file is missing or inaccessible."""
     try:
         return _identity(os.stat(path))
@@ -52,7 +56,7 @@ def read_file(path: Path) -> tuple[bytes, Identity]:
             if not stat.S_ISREG(status.st_mode):
                 raise _refusal(path, "is not a regular file")
             parts: list[bytes] = []
-            while sum(map(len, parts)) <= LARGEST_BYTES and (part := file.read(LARGEST_BYTES + 1)):
+            while sum(map(len, parts)) <= MAX_FILE_BYTES and (part := file.read(MAX_FILE_BYTES + 1)):
                 parts.append(part)
     except OSError as error:
         raise _refusal(path, f"cannot be read: {error.strerror}") from None
@@ -108,6 +112,7 @@ def _hints(value: object, places: Places, path: tuple[str | int, ...]) -> Iterat
 
 
 def _explained(problem: Problem, hints: Sequence[Problem]) -> Problem:
+    """Replace `problem` with the hint for the same key, if there is one. The severity stays."""
     hint = next((hint for hint in hints if hint.place == problem.place), None)
     return problem if hint is None else evolve(hint, severity=problem.severity)
 

@@ -14,8 +14,8 @@ UNIT = Path(__file__).with_name("kubevip.service")
 #: The directories that `ProtectHome` hides (systemd.exec(5)).
 _HOMES = ("/home", "/root", "/run/user")
 _BELOW_HOME = """\
-# This installation is in a home directory, so the unit sees these parts of it. Whoever can write them can run code as
-# root: prefer an installation in /opt.
+# kubevip is installed in a home directory, so the unit mounts the directories below. Anybody who can write to them can
+# run code as root, so it is safer to install kubevip in /opt.
 """
 
 
@@ -31,9 +31,9 @@ def unit() -> str:
     """Return a systemd unit that runs the same kubevip installation as this process."""
     program = Path(sys.executable).with_name("kubevip")
     text = UNIT.read_text()
-    advised = re.search(r"^ExecStart=(\S+)", text, re.MULTILINE)
-    assert advised is not None  # every unit has that line
-    if not program.exists() or (Path(advised[1]).exists() and program.samefile(advised[1])):
+    recommended = re.search(r"^ExecStart=(\S+)", text, re.MULTILINE)
+    assert recommended is not None  # every unit has that line
+    if not program.exists() or (Path(recommended[1]).exists() and program.samefile(recommended[1])):
         return text  # keep the recommended path, which is a link that stays valid after an upgrade
     installation = program.parent.parent
     linked = installation.parent / "current/bin/kubevip"
@@ -41,8 +41,9 @@ def unit() -> str:
         program = linked
         installation = installation.parent  # the next version will be in this directory, too
     _, unit_begins, rest = text.partition("[Unit]")
-    rest = rest.replace(advised[1], _quote(program))
-    if hidden := _find_directories_in_homes(installation):
+    rest = rest.replace(recommended[1], _quote(program))
+    hidden = _find_directories_in_homes(installation)
+    if hidden:
         mounts = "".join(f"BindReadOnlyPaths={_quote(it)}\n" for it in hidden)
         rest = rest.replace("ProtectHome=yes\n", f"{_BELOW_HOME}ProtectHome=tmpfs\n{mounts}")
     return f"# A systemd unit for the kubevip in {program.parent.parent}.\n\n{unit_begins}{rest}"
@@ -67,8 +68,8 @@ def _quote(path: Path) -> str:
 
 
 ORIGINAL = """\
-# The format of kube-vip 0.1. For kubevip's own, which has all features, run: kubevip sample config --native
-# Three machines, one address. Each machine has this file with its own localPeer; the other two are the remotePeers.
+# This is the format of kube-vip 0.1. For the native format, which has all features, run: kubevip sample config --native
+# Three machines share one virtual IP. On each machine, localPeer is that machine and remotePeers are the other two.
 localPeer:
   id: server1
   address: 192.168.0.70
@@ -80,22 +81,22 @@ remotePeers:
 - id: server3
   address: 192.168.0.72
   port: 10000
-# The address that one of them always holds, and whether the neighbours are told when it moves.
+# The virtual IP, which one machine holds at a time. gratuitousARP tells the neighbours when the address moves.
 vip: 192.168.0.75
 gratuitousARP: true
-# The device it goes on; without this key the one whose subnet holds it.
+# The interface that gets the virtual IP. The default is the interface whose subnet contains the address.
 # interface: eth0
-# true: this machine is alone and needs no peers.
+# If true, this machine always holds the virtual IP, and needs no peers.
 singleNode: false
-# true on one machine: it stands first when the group is formed.
+# If true, this machine runs for leader first when the cluster forms. Set it on at most one machine.
 startAsLeader: false
-# true: the three machines become backends too, at each load balancer's backendPort.
+# If true, the three machines also become backends, on each load balancer's backendPort.
 addPeersAsBackends: false
 loadBalancers:
 - name: Kubernetes control plane
   type: tcp
   port: 6443
-  # true: it listens on the address above, where that is; false: on every address of every machine.
+  # If true, listen on the virtual IP, on the machine that holds it. If false, listen on every address of every machine.
   bindToVip: true
   backends:
   - address: 192.168.0.70
@@ -117,8 +118,8 @@ loadBalancers:
 
 NATIVE = """\
 # yaml-language-server: $schema=kubevip.schema.json
-# Editors complete and check the keys after: kubevip sample schema > kubevip.schema.json
-# Three machines, one address. The file is the same on all of them: each knows itself by its host name or address.
+# To let your editor complete and check the keys, run: kubevip sample schema > kubevip.schema.json
+# Three machines share one virtual IP. Use this file on all three: each finds itself in members by host name or address.
 apiVersion: kubevip/v1
 elections:
   raft:
@@ -126,7 +127,7 @@ elections:
     - {name: n1, address: 192.168.0.70}
     - {name: n2, address: 192.168.0.71}
     - {name: n3, address: 192.168.0.72}
-# One leadership each; the virtual IPs of a group are held together.
+# The virtual IPs of a group fail over together. The election chooses the machine that holds them.
 groups:
   api: {election: raft}
 virtualIPs:
@@ -135,7 +136,7 @@ loadBalancers:
 - name: Kubernetes control plane
   type: tcp
   port: 6443
-  # Names of virtual IPs, or `all`: every address of every machine.
+  # The names of the virtual IPs to listen on, or `all` for every address of every machine.
   bindTo: [api]
   backends: [{members: raft, port: 6444}]
 - name: Shop

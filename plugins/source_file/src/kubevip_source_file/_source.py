@@ -23,8 +23,8 @@ from attrs import evolve
 from kubevip import Place, Problem, in_background
 from kubevip.errors import ConfigError
 from kubevip_source_file._original.environment import variables_of_a_file, warnings_of_manager
-from kubevip_source_file._reading import Identity, digest_of_text, look_at, read_configuration, read_file
-from kubevip_source_file._text.yaml import LARGEST_BYTES
+from kubevip_source_file._reading import Identity, digest_of_text, read_configuration, read_file, read_identity
+from kubevip_source_file._text.yaml import MAX_FILE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,10 +36,10 @@ log = logging.getLogger("kubevip.file")
 
 POLL_SECONDS = 1.0
 
-#: After SLOW_LOOKS polls in a row have found a change, the source polls every QUICK_POLL_SECONDS. After MOST_LOOKS such
+#: After SLOW_POLLS polls in a row have found a change, the source polls every QUICK_POLL_SECONDS. After MAX_POLLS such
 #: polls, the source stops waiting for the file to settle, and reads it.
-SLOW_LOOKS = 3
-MOST_LOOKS = 30
+SLOW_POLLS = 3
+MAX_POLLS = 30
 QUICK_POLL_SECONDS = 0.1
 
 #: The path that means standard input. Only `kubevip check` and `plan` accept it, because a daemon cannot watch it.
@@ -47,7 +47,11 @@ STANDARD_INPUT = "-"
 
 
 class FileSource:
-    """Publishes the desired state that one file describes, at the start and after each change of the file."""
+    """Publishes the desired state that one file describes, at the start and after each change of the file.
+
+    The source talks to kubevip's core through a `Feed`: `judge` validates a state, `publish` applies it, and `reject`
+    reports errors.
+    """
 
     def __init__(self, path: Path, environment: Mapping[str, str] | None = None) -> None:
         self._path = path
@@ -60,13 +64,15 @@ class FileSource:
         :raises ConfigError: with all problems of the file.
         """
         if str(self._path) == STANDARD_INPUT:
-            return read_configuration(sys.stdin.buffer.read(LARGEST_BYTES + 1), "standard input", self._environment)
+            return read_configuration(sys.stdin.buffer.read(MAX_FILE_BYTES + 1), "standard input", self._environment)
         try:
             data, _ = read_file(self._path)
         except ConfigError as error:
-            if of_manager := warnings_of_manager(self._environment):
+            of_manager = warnings_of_manager(self._environment)
+            if of_manager:
                 raise ConfigError((*error.problems, *of_manager)) from None
-            if variables := variables_of_a_file(self._environment):
+            variables = variables_of_a_file(self._environment)
+            if variables:
                 which = ", ".join(variables)
                 why = (
                     f"{which}: such variables change what a file says; `kubevip sample config` prints one to begin with"
@@ -81,25 +87,25 @@ class FileSource:
         If the file is invalid or missing, its problems go to `feed.reject`, and the previous state stays in effect. The
         first read skips parsing if the file still has the digest `feed.known`.
         """
-        asked = feed.reload.value
-        known = await self._read(feed, feed.known)
-        seen = known
-        restless = 0
+        reload_count = feed.reload.value
+        last_read = await self._read(feed, feed.known)
+        last_polled = last_read
+        changing_polls = 0
         while True:
-            with move_on_after(POLL_SECONDS if restless < SLOW_LOOKS else QUICK_POLL_SECONDS):
-                await feed.reload.wait_until(partial(ne, asked))
-            if feed.reload.value != asked:
-                asked = feed.reload.value
+            with move_on_after(POLL_SECONDS if changing_polls < SLOW_POLLS else QUICK_POLL_SECONDS):
+                await feed.reload.wait_until(partial(ne, reload_count))
+            if feed.reload.value != reload_count:
+                reload_count = feed.reload.value
                 log.info("reading again as asked file=%s", self._path)
-                seen = known = await self._read(feed)
-                restless = 0
+                last_polled = last_read = await self._read(feed)
+                changing_polls = 0
                 continue
-            now = await to_thread.run_sync(look_at, self._path, abandon_on_cancel=True, limiter=self._limiter)
-            restless = 0 if now == seen else restless + 1
-            if now != known and (now == seen or restless >= MOST_LOOKS):
-                now = known = await self._read(feed)
-                restless = 0
-            seen = now
+            current = await to_thread.run_sync(read_identity, self._path, abandon_on_cancel=True, limiter=self._limiter)
+            changing_polls = 0 if current == last_polled else changing_polls + 1
+            if current != last_read and (current == last_polled or changing_polls >= MAX_POLLS):
+                current = last_read = await self._read(feed)
+                changing_polls = 0
+            last_polled = current
 
     async def _read(self, feed: Feed, known_digest: str = "") -> Identity | None:
         """Read the file, and publish or reject its content. Return its `Identity`, or None if it is unreadable."""
@@ -116,7 +122,8 @@ class FileSource:
                 if error.rest is not None and (errors := feed.judge(error.rest)):
                     raise ConfigError(errors) from None
                 raise
-            if errors := feed.judge(evolve(desired, problems=warnings)):
+            errors = feed.judge(evolve(desired, problems=warnings))
+            if errors:
                 raise ConfigError(errors)
             return desired, warnings
 

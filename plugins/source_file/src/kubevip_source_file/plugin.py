@@ -1,4 +1,8 @@
-"""Registers the configuration source "file", and the command `kubevip sample`, which prints example files."""
+"""Registers the configuration source "file", and the command `kubevip sample`, which prints example files.
+
+A source is a plugin that tells kubevip which virtual IPs and load balancers to run. kubevip calls the two hooks at the
+end to discover the source and the command.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Converts a parsed file in the native format into the desired state, and collects all of the file's errors."""
+"""Converts a parsed file in the native format into the desired state (`Desired`), and collects all of its errors.
+
+The reader continues after an error, so that the user sees every problem at once. `Places` maps each key to its line.
+
+A provider is a feature of a plugin, such as the election "raft". An `Instance` is one named use of a provider, and its
+`Section` has the raw settings, which the provider validates later. Announcers make a virtual IP reachable, agents are
+background tasks, and a group is a set of virtual IPs that fail over together.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +57,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 #: The placeholder address of a virtual IP whose entry is invalid. It is never assigned to an interface.
-NOWHERE = IPv4Address(0)
+PLACEHOLDER_ADDRESS = IPv4Address(0)
 
 #: The default proxy for a load balancer type. A load balancer can have that proxy's options without setting `proxy`.
-_USUAL_PROXIES = {"udp": "nft"}
+_DEFAULT_PROXIES = {"udp": "nft"}
 
 #: How long open connections may continue after an upgrade, unless the load balancer sets `drain`.
 UPGRADE_DRAIN_SECONDS = 3600.0
@@ -79,10 +86,10 @@ class _Reader:
     def __init__(self, places: Places) -> None:
         self.places = places
         self.problems: list[Problem] = []
-        self.members: dict[str, tuple[Member, ...]] = {}
-        self.listing: list[str] = []  # the elections that have `members`, even if the entries are invalid
+        self.members: dict[str, tuple[Member, ...]] = {}  # by the name of the election
+        self.elections_with_members: list[str] = []  # even if the entries of `members` are invalid
         self.checks: list[Instance] = []  # health checks, named after their group: "web", "web#2"
-        self.incomplete: set[tuple[str, str]] = set()
+        self.incomplete: set[tuple[str, str]] = set()  # the kind and name of each invalid object
 
     def desired(self, data: Mapping[str, object]) -> Desired:
         file = self._file(dict(data))
@@ -125,6 +132,7 @@ class _Reader:
         return structure(Section(provider="file", data=kept, places=self.places), NativeFile)
 
     def _instances(self, file: NativeFile) -> Iterator[Instance]:
+        """Yield an instance for each entry of the sections `elections`, `announcers`, `proxies` and so on."""
         for key, kind in KINDS.items():
             sections: Mapping[str, Mapping[str, object] | None] = getattr(file, key)
             for name, given in sections.items():
@@ -143,7 +151,7 @@ class _Reader:
                 if kind is Kind.ELECTION:
                     self.members[name], problems = members_of(instance)
                     if data.get("members"):
-                        self.listing.append(name)
+                        self.elections_with_members.append(name)
                     self.problems += problems
                 yield instance
 
@@ -158,7 +166,8 @@ class _Reader:
     def _groups(self, file: NativeFile) -> Iterator[Group]:
         for name, data in file.groups.items():
             self._check_name(name, "groups", name)
-            if (group := self._structured(data or {}, NativeGroup, "groups", name)) is None:
+            group = self._structured(data or {}, NativeGroup, "groups", name)
+            if group is None:
                 self.incomplete.add(("group", name))
                 election = text_at(data or {}, "election")
                 yield Group(name=name, election=election, places=self.places.below("groups", name))
@@ -196,7 +205,8 @@ class _Reader:
         The keys that belong to the check's provider become a provider instance called `name` in `self.checks`.
         """
         shared = {key: value for key, value in data.items() if key in HEALTH_CHECK_KEYS}
-        if (check := self._structured(shared, NativeHealthCheck, *path)) is None:
+        check = self._structured(shared, NativeHealthCheck, *path)
+        if check is None:
             return
         own = {key: value for key, value in data.items() if key not in HEALTH_CHECK_KEYS}
         section = Section(provider=check.type, data=own, places=self.places.below(*path))
@@ -247,7 +257,7 @@ class _Reader:
         self.incomplete.add(("virtual IP", name))
         return VirtualIP(
             name=name,
-            address=NOWHERE,
+            address=PLACEHOLDER_ADDRESS,
             group=text_at(data, "group") or name,
             announcers=tuple(it for it in _list_at(data, "announce") if isinstance(it, str)),
             places=self.places.below("virtualIPs", index),
@@ -341,7 +351,7 @@ class _Reader:
         """
         own = dict(data)
         options: dict[str, Section] = {}
-        for name in (data.get("proxy", _USUAL_PROXIES.get(text_at(data, "type").lower())), data.get("type")):
+        for name in (data.get("proxy", _DEFAULT_PROXIES.get(text_at(data, "type").lower())), data.get("type")):
             if isinstance(name, str) and name in own and name not in LOAD_BALANCER_KEYS:
                 section = own.pop(name)
                 if isinstance(section, Mapping):
@@ -352,6 +362,7 @@ class _Reader:
         return own, options
 
     def _bind_to(self, balancer: NativeLoadBalancer, index: int) -> tuple[str, ...]:
+        """Validate `bindTo`, and return its names. An empty result means every address."""
         names = (balancer.bind_to,) if isinstance(balancer.bind_to, str) else balancer.bind_to
         if names == ("all",):
             return ()
@@ -366,6 +377,7 @@ class _Reader:
     def _backends(
         self, balancer: NativeLoadBalancer, options: Mapping[str, Section], index: int
     ) -> tuple[Backend, ...]:
+        """Return a load balancer's backends, including those that only its HTTP routes name."""
         found: dict[tuple[str, int], Backend] = {}
         routed = [it for section in options.values() for it in _list_backends_of_routes(section.data)]
         if not balancer.backends and not routed and not any(_answers_itself(it.data) for it in options.values()):
@@ -382,6 +394,7 @@ class _Reader:
         return tuple(found.values())
 
     def _backends_of(self, entry: NativeBackend, *path: str | int) -> Sequence[Backend]:
+        """Expand one entry of `backends`. The form `members: ELECTION` gives one backend for each member."""
         if entry.source is not None:
             return []  # the core adds the backends that the source supplies
         plain = Backend(
@@ -394,14 +407,15 @@ class _Reader:
             return [evolve(plain, address=str(entry.address))]
         assert entry.members is not None  # NativeBackend has validated this
         members = self.members.get(entry.members)
-        if not members and entry.members not in self.listing:
-            known = ", ".join(self.listing) or "none"
+        if not members and entry.members not in self.elections_with_members:
+            known = ", ".join(self.elections_with_members) or "none"
             self._problem(f"no election {entry.members!r} lists members (there is {known})", *path, "members")
         addresses = dict.fromkeys(str(it.address) for it in members or ())  # `members_of` reports duplicates
         return [evolve(plain, address=address) for address in addresses]
 
     def _check_name(self, name: str, *path: str | int) -> None:
-        if message := object_name_problem(name):
+        message = object_name_problem(name)
+        if message:
             self._problem(message, *path)
 
 

@@ -1,4 +1,8 @@
-"""Finds mistyped top-level keys in a native file, and warns about virtual IPs that are not fully announced."""
+"""Finds mistyped top-level keys in a native file, and warns about virtual IPs that clients may fail to reach.
+
+An announcer is a plugin that makes a virtual IP reachable: `address` assigns it to an interface, and `arp` tells the
+neighbours. `Places` maps each key to its line in the file, for error messages.
+"""
 
 from __future__ import annotations
 
@@ -22,23 +26,24 @@ def spell_sections(data: Mapping[str, object], places: Places) -> tuple[dict[str
     Return the corrected data, its places, and an error for each mistyped key. An empty section is omitted. A section is
     empty, for example, when all of its lines are commented out.
     """
-    spelt: dict[str, object] = {}
+    normalized: dict[str, object] = {}
     inner = dict(places.inner)
     problems: list[Problem] = []
     for key, value in data.items():
         meant = key if key in SECTIONS else _section_meant(key)
         if value is None and meant:
             continue
-        if not meant or meant == key or meant in data or meant in spelt:
-            spelt[key] = value
+        if not meant or meant == key or meant in data or meant in normalized:
+            normalized[key] = value
             continue
         problems.append(places.problem(f'unknown key, did you mean "{meant}"?', key))
-        spelt[meant] = value
+        normalized[meant] = value
         inner |= {(meant, *path[1:]): place for path, place in places.inner.items() if path[:1] == (key,)}
-    return spelt, Places(root=places.root, inner=inner) if problems else places, problems
+    return normalized, Places(root=places.root, inner=inner) if problems else places, problems
 
 
 def _section_meant(key: str) -> str:
+    """Return the section name that `key` is probably a typo of, or "" if no name is similar."""
     by_letters = {section.lower(): section for section in SECTIONS}
     letters = "".join(filter(str.isalnum, key.lower()))
     near = difflib.get_close_matches(letters, by_letters, 1, cutoff=0.8)
@@ -61,5 +66,5 @@ def unannounced(desired: Desired) -> Iterator[Problem]:
             )
             yield vip.places.problem(message, "announce", severity=Severity.WARNING)
         elif vip.announcers == ("arp",):
-            message = f"nothing puts {vip.address} on a device, so nobody answers for it: write [address, arp]"
+            message = f"nothing puts {vip.address} on an interface, so nobody answers for it: write [address, arp]"
             yield vip.places.problem(message, "announce", severity=Severity.WARNING)

@@ -1,4 +1,9 @@
-"""The shape of the native format (`apiVersion: kubevip/v1`)."""
+"""Defines the keys of the native configuration format (`apiVersion: kubevip/v1`), and validates their values.
+
+Each class describes one kind of YAML mapping, and `NativeFile` is the top level. A field `fail_back` is the key
+`failBack`. The docstrings appear in the reference manual and in the JSON Schema. A node is "fit" while it passes its
+health checks, and the "holder" of a virtual IP is the node that has the address.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ from kubevip_source_file._values.checks import (
 
 API_VERSION = "kubevip/v1"
 
-#: The sections of instances of providers, each by name.
+#: The top-level sections that configure plugins, and the kind of plugin in each.
 KINDS: Mapping[str, Kind] = {
     "elections": Kind.ELECTION,
     "announcers": Kind.ANNOUNCER,
@@ -75,7 +80,8 @@ class NativeGroup:
     def __attrs_post_init__(self) -> None:
         if self.when_unfit == "withdraw" and not self.health_check:
             raise ValueError("whenUnfit: withdraw needs a healthCheck, which says when a node may hold the group")
-        if twice := sorted({name for name in self.prefer if self.prefer.count(name) > 1}):
+        twice = sorted({name for name in self.prefer if self.prefer.count(name) > 1})
+        if twice:
             raise ValueError(f"prefer names {', '.join(twice)} more than once")
         if not 1 <= self.weight <= 256:
             raise ValueError(f"expected a weight of 1-256, got {self.weight}")
@@ -140,7 +146,7 @@ class NativeHealthCheck:
                 raise ValueError(f"expected {key} of 1-100, got {count}")
 
 
-#: The keys that the sections of health checks share; the rest is the provider's.
+#: The keys that all health checks share. Any other key belongs to the check's type.
 HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall", "weight", "expectHealthy")
 
 

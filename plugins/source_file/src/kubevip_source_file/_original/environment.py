@@ -22,7 +22,12 @@ _FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
 
 def _boolean(text: str) -> object:
-    return True if text in _TRUE else False if text in _FALSE else text
+    """Parse a boolean. Return any other text unchanged, so that the key's validation rejects it."""
+    if text in _TRUE:
+        return True
+    if text in _FALSE:
+        return False
+    return text
 
 
 def _integer(text: str) -> object:
@@ -115,11 +120,14 @@ def override(
     """
     inner = dict(places.inner)
     for name, (path, read) in OVERRIDES.items():
-        if not (text := environment.get(name)):
+        text = environment.get(name)
+        if not text:
             continue
         target = _first_load_balancer(data) if path[0] == "loadBalancers" else data
         if target is None:
             continue  # `loadBalancers` is not a list of mappings, which validation reports later
+
+        # Replace the file's line numbers for this key, so that errors name the variable.
         for known in [known for known in inner if known[: len(path)] == path]:
             del inner[known]
         value = target[cast("str", path[-1])] = read(text)
@@ -132,6 +140,7 @@ def override(
 
 
 def _first_load_balancer(data: dict[str, object]) -> dict[str, object] | None:
+    """Return the first entry of `loadBalancers`, and create it if needed. Return None if the key is malformed."""
     listed = data.setdefault("loadBalancers", [])
     if not isinstance(listed, list):
         return None

@@ -1,4 +1,9 @@
-"""Converts a file in kube-vip's original format, and the variables that override it, into the desired state."""
+"""Converts a file in kube-vip's original format, and the variables that override it, into the desired state.
+
+That format has one virtual IP, a list of peers, and load balancers. The reader builds the same objects (`Desired`) as
+for the native format, including the settings of an election (an `Instance`). `Places` maps each generated key to the
+line that the user wrote, for error messages. The reader continues after an error, to report all problems at once.
+"""
 
 from __future__ import annotations
 
@@ -68,19 +73,19 @@ class _Reader:
 
     def __init__(self, data: Mapping[str, object], places: Places, environment: Mapping[str, str]) -> None:
         self.environment = environment
-        spelt, places, self.problems = spell_keys(data, places)
-        self.places, warnings = override(spelt, places, environment)
+        normalized, places, self.problems = spell_keys(data, places)
+        self.places, warnings = override(normalized, places, environment)
         self.problems += warnings
         for key in PACKET_KEYS:
-            if spelt.pop(key, None):
+            if normalized.pop(key, None):
                 self._problem("Packet (Equinix Metal) ended its service; remove the key", key)
         for key in ("interface", "vip"):
-            if spelt.get(key) == "":
-                del spelt[key]
-        self.has_vip = "vip" in spelt
-        alone, self.prefix = split_prefix(spelt, "vip")
-        self.incomplete: set[tuple[str, str]] = set()
-        self.file = self._file(alone)
+            if normalized.get(key) == "":
+                del normalized[key]
+        self.has_vip = "vip" in normalized
+        without_prefix, self.prefix = split_prefix(normalized, "vip")
+        self.incomplete: set[tuple[str, str]] = set()  # the kind and name of each invalid object
+        self.file = self._file(without_prefix)
 
     def desired(self) -> Desired:
         file = self.file
@@ -150,7 +155,7 @@ class _Reader:
 
     def _file(self, data: Mapping[str, object]) -> OriginalFile:
         """Convert the top-level keys one by one. Report and skip an invalid key, and still read the others."""
-        good: dict[str, object] = {}
+        valid: dict[str, object] = {}
         for key, value in data.items():
             section = Section(provider="file", data={key: value}, places=self.places)
             try:
@@ -158,8 +163,8 @@ class _Reader:
             except ConfigError as error:
                 self.problems += error.problems
             else:
-                good[key] = value
-        return structure(Section(provider="file", data=good, places=self.places), OriginalFile)
+                valid[key] = value
+        return structure(Section(provider="file", data=valid, places=self.places), OriginalFile)
 
     def _peers(self) -> tuple[OriginalPeer | None, list[tuple[OriginalPeer, Places]]]:
         """Return the local peer, and the list of all peers. A remote peer with the local peer's address is skipped."""
@@ -179,6 +184,7 @@ class _Reader:
     def _election(
         self, local: OriginalPeer | None, peers: list[tuple[OriginalPeer, Places]]
     ) -> tuple[Instance | None, tuple[Member, ...]]:
+        """Return the election that the file selects (Kubernetes, single node or raft), and the cluster's members."""
         file = self.file
         if file.single_node and file.enable_leader_election:
             self._problem("excludes enableLeaderElection; leave one of them out", "singleNode")
@@ -206,9 +212,10 @@ class _Reader:
         return raft, checked
 
     def _places_of_vip(self) -> Places:
+        """Map the native keys of the virtual IP to the original keys, for error messages."""
         inner: dict[tuple[str | int, ...], Place] = {
-            (ours,): self.places.at(theirs)
-            for ours, theirs in (
+            (native_key,): self.places.at(original_key)
+            for native_key, original_key in (
                 ("address", "vip"),
                 ("group", "vip"),
                 ("interface", "interface"),
@@ -226,8 +233,8 @@ class _Reader:
         }
         for index, (_, places) in enumerate(peers):
             inner["members", index] = places.root
-            for ours, theirs in (("name", "id"), ("address", "address"), ("port", "port")):
-                inner["members", index, ours] = places.at(theirs)
+            for native_key, original_key in (("name", "id"), ("address", "address"), ("port", "port")):
+                inner["members", index, native_key] = places.at(original_key)
         root = self.places.at("localPeer")
         return Places(root=root, inner=inner)
 
@@ -245,7 +252,8 @@ class _Reader:
                 yield self._incomplete_balancer(data, index)
                 continue
             name = balancer.name or f"load balancer {index + 1}"
-            if message := free_text_problem(name):
+            message = free_text_problem(name)
+            if message:
                 self._problem(message, *path, "name")
             if name in names:
                 self._problem(f"another load balancer is called {name!r} already", *path, "name")
@@ -293,6 +301,7 @@ class _Reader:
         return Places(root=places.root, inner=inner)
 
     def _backends(self, balancer: OriginalLoadBalancer, members: tuple[Member, ...], index: int) -> Iterator[Backend]:
+        """Yield the listed backends of a load balancer, and the peers if `addPeersAsBackends` applies."""
         path = ("loadBalancers", index)
         seen: set[tuple[str, int]] = set()
         for at, data in enumerate(balancer.backends):

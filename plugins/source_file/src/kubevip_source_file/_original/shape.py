@@ -1,4 +1,8 @@
-"""The shape of kube-vip's own configuration file (v0.1.5 to v0.1.7): its keys in any case, and their values."""
+"""Defines the keys of kube-vip's own configuration file (v0.1.5 to v0.1.7), which kubevip also reads.
+
+Each class describes one kind of YAML mapping, and `OriginalFile` is the top level. The docstrings appear in the
+reference manual. Keys are case-insensitive in this format, so `spell_keys` normalizes them before validation.
+"""
 
 from __future__ import annotations
 
@@ -141,7 +145,7 @@ class OriginalFile:
     """
 
 
-#: Keys as they are spelt here, for each place; "*" stands for an index.
+#: The canonical spelling of the keys of each mapping, by the mapping's path. "*" means any list index.
 KEYS: Mapping[Path, tuple[str, ...]] = {
     (): (
         "vip",
@@ -168,28 +172,36 @@ KEYS: Mapping[Path, tuple[str, ...]] = {
 
 
 def spell_keys(data: Mapping[str, object], places: Places) -> tuple[dict[str, object], Places, list[Problem]]:
-    """Return `data` with known keys spelt as in `KEYS`, without null values; places still show the user's spelling.
+    """Return `data` with its keys spelled as in `KEYS` and without null values, its places, and any duplicate keys.
 
-    kube-vip's own samples spell them in several ways and print null for empty values.
+    kube-vip's own samples spell keys in several ways, and print null for empty values. The returned `Places` (the line
+    of each key, for error messages) still show the user's spelling.
     """
     speller = _Speller(places)
-    spelt = cast("dict[str, object]", speller.spell(data, (), (), ()))
-    return spelt, Places(root=places.root, inner=speller.inner), speller.problems
+    normalized = cast("dict[str, object]", speller.spell(data, (), (), ()))
+    return normalized, Places(root=places.root, inner=speller.inner), speller.problems
 
 
 class _Speller:
+    """Normalizes keys recursively, and records where in the file each normalized key came from."""
+
     def __init__(self, places: Places) -> None:
         self.places = places
         self.inner: dict[Path, Place] = {}
         self.problems: list[Problem] = []
 
-    def spell(self, value: object, written: Path, spelt: Path, pattern: Path) -> object:
-        """Return `value`, which stands at `written`, spelt for `spelt`; `pattern` is `spelt` with "*" for indices."""
+    def spell(self, value: object, written: Path, normalized: Path, pattern: Path) -> object:
+        """Return `value` with normalized keys.
+
+        :param written: the path of `value` as the user spelled it.
+        :param normalized: the same path in canonical spelling.
+        :param pattern: `normalized` with "*" for each list index, to look up in `KEYS`.
+        """
         if written:
-            self.inner[spelt] = self.places.at(*written)
+            self.inner[normalized] = self.places.at(*written)
         if isinstance(value, list):
             return [
-                self.spell(entry, (*written, index), (*spelt, index), (*pattern, "*"))
+                self.spell(entry, (*written, index), (*normalized, index), (*pattern, "*"))
                 for index, entry in enumerate(cast("list[object]", value))
             ]
         if not isinstance(value, Mapping):
@@ -201,5 +213,5 @@ class _Speller:
             if name in result:
                 self.problems.append(self.places.problem(f"duplicate key: {name} is given already", *written, key))
             elif inner is not None:
-                result[name] = self.spell(inner, (*written, key), (*spelt, name), (*pattern, name))
+                result[name] = self.spell(inner, (*written, key), (*normalized, name), (*pattern, name))
         return result

@@ -45,7 +45,9 @@ def any_of(*schemas: Schema) -> Schema:
         (other,) = (it for it in distinct if it != NULL)
         if isinstance(other.get("type"), str):  # unlike anyOf, this lets validators point to the invalid key
             return other | {"type": [other["type"], "null"]}
-    return {"anyOf": distinct} if len(distinct) > 1 else distinct[0] if distinct else {"not": {}}
+    if not distinct:
+        return {"not": {}}
+    return {"anyOf": distinct} if len(distinct) > 1 else distinct[0]
 
 
 def list_of(entry: Schema) -> Schema:
@@ -69,7 +71,8 @@ def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema
     for key, field in fields.items():
         schema = given.get(key) or _describe_type(field.type, (*within, cls))
         properties[key] = schema | ({"description": texts[field.name]} if field.name in texts else {})
-        if old_key := field.metadata.get("old_key"):
+        old_key = field.metadata.get("old_key")
+        if old_key:
             properties[old_key] = schema | {"description": f"The old name of `{key}`."}
     required = [key for key, field in fields.items() if field.default is attrs.NOTHING]
     described: Schema = {"type": "object", "properties": properties, "additionalProperties": False}
@@ -77,6 +80,7 @@ def describe_class(cls: Any, within: tuple[object, ...] = (), /, **given: Schema
 
 
 def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a type form
+    """Return the schema of a type annotation. An unknown type accepts any value."""
     origin = get_origin(kind)
     inner = get_args(kind)
     if origin is Annotated:

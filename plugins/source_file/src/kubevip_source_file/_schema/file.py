@@ -1,4 +1,9 @@
-"""Builds the JSON Schema of a whole configuration file. It covers both formats and all installed providers."""
+"""Builds the JSON Schema of a whole configuration file, which `kubevip sample schema` prints for editors.
+
+The schema covers the native format and kube-vip's original format. It includes the keys of every installed provider,
+which is a feature that a plugin supplies, such as the election "raft". A provider has a "section" with its own
+settings, and may have "options", which a virtual IP or a load balancer sets.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +39,7 @@ def describe_file(providers: Mapping[Kind, Providers]) -> Schema:
 
 
 def _in_files(providers: Providers) -> Providers:
+    """Return the providers that a file can configure."""
     return {name: it for name, it in providers.items() if name != "static"}  # a file cannot configure "static"
 
 
@@ -85,8 +91,8 @@ def _describe_instances(kind: Kind, providers: Providers) -> Schema:
 
 def _describe_options(kind: Kind, providers: Providers, key: str | None = None) -> Schema:
     """Describe the options allowed under `key`, which is a provider name or a protocol. None means any provider."""
-    fitting = (it for it in providers.values() if key is None or key == it.name or key in it.protocols)
-    return any_of(*(_refer(kind, "options", it.name) for it in fitting if it.options is not None))
+    matching = (it for it in providers.values() if key is None or key == it.name or key in it.protocols)
+    return any_of(*(_refer(kind, "options", it.name) for it in matching if it.options is not None))
 
 
 def _describe_load_balancer(proxies: Providers) -> Schema:

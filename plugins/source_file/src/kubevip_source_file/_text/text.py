@@ -21,7 +21,7 @@ _CURLY_QUOTES = re.compile("[\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb]")
 
 #: Patterns for the error messages of the YAML parsers, each with a clearer message for the user.
 _EXPLANATIONS: tuple[tuple[str, str], ...] = (
-    ("mapping values are not allowed", 'a ":" too many: quote the text that has it, or mend the indentation'),
+    ("mapping values are not allowed", 'a ":" too many: quote the text that has it, or fix the indentation'),
     ("unexpected end of stream|while scanning a quoted scalar", "a quote that begins here is not closed"),
     ("cannot start any token", "text that begins with such a character has to be quoted"),
     (
@@ -30,7 +30,7 @@ _EXPLANATIONS: tuple[tuple[str, str], ...] = (
     ),
     (
         "expected key|expected ':'|expected '-' indicator|expected <block end>",
-        'expected "key: value" or "- item" here: mend the indentation of this line, or of the one before',
+        'expected "key: value" or "- item" here: fix the indentation of this line, or of the one before',
     ),
 )
 
@@ -63,17 +63,21 @@ def explain(text: str, line: int, message: str) -> list[Finding]:
     If no common mistake explains the error, the result has the parser's own `message`.
     """
     lines = text.splitlines()
-    if fences := [number for number, it in enumerate(lines, 1) if _FENCE.match(it)]:
+    fences = [number for number, it in enumerate(lines, 1) if _FENCE.match(it)]
+    if fences:
         which = " and ".join(map(str, fences))
         what = f"```, which marks code in Markdown: remove line{'s' if len(fences) > 1 else ''} {which}"
         return [(fences[0], f"the line begins with {what}")]
-    if tabs := [number for number, it in enumerate(lines, 1) if "\t" in it[: len(it) - len(it.lstrip())]]:
+    tabs = [number for number, it in enumerate(lines, 1) if "\t" in it[: len(it) - len(it.lstrip())]]
+    if tabs:
         return [(number, "the line begins with a tab: indent it with spaces") for number in tabs]
-    if unfilled := list(_unfilled(lines)):
+    unfilled = list(_unfilled(lines))
+    if unfilled:
         return unfilled
     for number in (line, line - 1):  # the parser may report the error one line too late
         here = lines[number - 1] if 0 < number <= len(lines) else ""
-        if strange := look_alike(_COMMENT.sub("", here)):
+        strange = look_alike(_COMMENT.sub("", here))
+        if strange:
             return [(number, strange)]
     plain = next((meaning for pattern, meaning in _EXPLANATIONS if re.search(pattern, message)), "")
     return [(line, f"not YAML: {plain}" if plain else message)]
@@ -111,7 +115,7 @@ def look_alike(text: str) -> str:
         if unicodedata.category(character) in ("Zs", "Cf"):
             name = unicodedata.name(character, "a character").lower()
             how = "looks like a space" if unicodedata.category(character) == "Zs" else "cannot be seen"
-            return f"there is a {name} (U+{ord(character):04X}) in it, which {how}: type it anew"
+            return f"there is a {name} (U+{ord(character):04X}) in it, which {how}: type it again"
         if _CURLY_QUOTES.match(character):
             return f'there is a typographic quote ({character}) in it: type " instead'
     return ""

@@ -32,11 +32,11 @@ Path = tuple[str | int, ...]
 Lines = dict[str | int, "tuple[int, Lines]"]
 
 #: The size limit of a file. For comparison, 1,000 load balancers with 30 backends each take 1.2 MB and 100,000 values.
-LARGEST_BYTES = 4 << 20
+MAX_FILE_BYTES = 4 << 20
 #: The maximum number of values in a document, after expanding aliases.
-MOST_VALUES = 400_000
+MAX_VALUES = 400_000
 #: The maximum depth of nesting.
-DEEPEST = 24
+MAX_DEPTH = 24
 
 _NO_TAGS = "such a tag (!) is not allowed; quote a text that begins with !"
 _TAG = "tag:yaml.org,2002:"
@@ -67,7 +67,7 @@ class _KeyError(Exception):
     """A key is not a string."""
 
 
-def _strange_key(key: object) -> str:
+def _explain_bad_key(key: object) -> str:
     """Return the error message for a key that is not a string."""
     if isinstance(key, int | float) and not isinstance(key, bool):
         return "a number stands where a key is expected: is the comma before it one too many? A key is text: quote it"
@@ -118,8 +118,8 @@ def read_yaml(data: bytes, file: str) -> Document:
     :param file: the file's name in messages.
     :raises ConfigError: with every duplicate key, or with the reason why the text cannot be read.
     """
-    if len(data) > LARGEST_BYTES:
-        raise _refusal(file, (0, f"larger than {LARGEST_BYTES >> 20} MiB, which no configuration is"))
+    if len(data) > MAX_FILE_BYTES:
+        raise _refusal(file, (0, f"larger than {MAX_FILE_BYTES >> 20} MiB, which no configuration is"))
     try:
         text = decode(data)
     except EncodingError as error:
@@ -162,7 +162,7 @@ class _Builder:
     """
 
     events: Iterator[yaml.Event]
-    bad_keys: list[tuple[Path, int, str]] = Factory(list[tuple[Path, int, str]])
+    bad_keys: list[tuple[Path, int, str]] = Factory(list[tuple[Path, int, str]])  # the path, line and error message
     line: int = 1
     _anchors: dict[str, _Node] = Factory(dict[str, _Node])
     _values: int = 0
@@ -195,8 +195,8 @@ class _Builder:
         self._count(1)
         if isinstance(event, yaml.ScalarEvent):
             node = _Node(_scalar(event), self.line)
-        elif len(path) >= DEEPEST:
-            raise _RefusedError(f"nested deeper than {DEEPEST} levels")
+        elif len(path) >= MAX_DEPTH:
+            raise _RefusedError(f"nested deeper than {MAX_DEPTH} levels")
         elif isinstance(event, yaml.MappingStartEvent):
             _check_tag(event.tag, "map")
             node = self._mapping(path)
@@ -210,15 +210,15 @@ class _Builder:
 
     def _count(self, values: int) -> None:
         self._values += values
-        if self._values > MOST_VALUES:
-            raise _RefusedError(f"more than {MOST_VALUES:,} values, aliases counted as what they stand for")
+        if self._values > MAX_VALUES:
+            raise _RefusedError(f"more than {MAX_VALUES:,} values, aliases counted as what they stand for")
 
     def _alias(self, event: yaml.AliasEvent, path: Path) -> _Node:
         node = self._anchors.get(event.anchor or "")
         if node is None:
             raise _RefusedError("an alias (*) names no anchor before it; quote a text that begins with *")
-        if len(path) + node.depth > DEEPEST:
-            raise _RefusedError(f"nested deeper than {DEEPEST} levels by alias *{event.anchor}")
+        if len(path) + node.depth > MAX_DEPTH:
+            raise _RefusedError(f"nested deeper than {MAX_DEPTH} levels by alias *{event.anchor}")
         return node
 
     def _mapping(self, path: Path) -> _Node:
@@ -232,7 +232,7 @@ class _Builder:
             key_line = self.line
             key = _scalar(event) if isinstance(event, yaml.ScalarEvent) else None
             if not isinstance(key, str):
-                raise _KeyError(_strange_key(key))
+                raise _KeyError(_explain_bad_key(key))
             node = self._node(self._next(), (*path, key))
             count += node.count
             depth = max(depth, node.depth + 1)
@@ -289,6 +289,7 @@ def _check_tag(tag: str | None, own: str) -> None:
 
 
 def _scalar(event: yaml.ScalarEvent) -> object:
+    """Return the Python value of a scalar. A quoted scalar is always a string."""
     text = event.value
     tag = event.tag
     if tag == _TAG + "str" or tag == "!" or (tag is None and not event.implicit[0]):
@@ -313,6 +314,7 @@ def _resolve(text: str) -> object:
         return int(text, 0) if text.startswith(("0o", "0x")) else int(text)
     if _FLOAT.fullmatch(text):
         return float(text)
-    if (match := _NOT_FINITE.fullmatch(text)) is not None:
+    match = _NOT_FINITE.fullmatch(text)
+    if match is not None:
         return float(match[1] + match[2])
     return text

@@ -1,4 +1,8 @@
-"""Validates addresses, names and backend URLs in the configuration, beyond checking their types."""
+"""Validates addresses, names and backend URLs in the configuration, beyond checking their types.
+
+A function that takes `(_, attribute, value)` is an attrs validator, and raises `ValueError` with a message for the
+user.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,8 @@ def why_not_one_host(address: IPAddress) -> str:
 
 def virtual_address(_: object, attribute: Attribute[Any], address: IPAddress) -> None:
     """Validate the address of a virtual IP."""
-    if why := why_unusable(address):
+    why = why_unusable(address)
+    if why:
         raise ValueError(f"{address} {why}")
 
 
@@ -78,7 +83,8 @@ def object_name_problem(name: str) -> str:
 
 def object_name(_: object, attribute: Attribute[Any], name: str) -> None:
     """Validate the name of a virtual IP, group, member or provider instance."""
-    if message := object_name_problem(name):
+    message = object_name_problem(name)
+    if message:
         raise ValueError(message)
 
 
@@ -91,7 +97,8 @@ def free_text_problem(name: str) -> str:
 
 def free_text(_: object, attribute: Attribute[Any], name: str) -> None:
     """Validate the name of a load balancer."""
-    if message := free_text_problem(name):
+    message = free_text_problem(name)
+    if message:
         raise ValueError(message)
 
 
@@ -128,5 +135,6 @@ def _check_host(host: str, text: str) -> None:
         if not _HOST_NAME.fullmatch(host) or host.replace(".", "").isdigit():
             raise ValueError(f'expected a host in the URL, got "{text[:80]}"') from None
         return
-    if why := why_not_one_host(address):
+    why = why_not_one_host(address)
+    if why:
         raise ValueError(why)

@@ -1,8 +1,8 @@
 """Extracts the cluster members from an election's section: `members: [{name: n1, address: 192.168.0.70}, ...]`.
 
-Each election provider parses its own section, and this module knows no provider. It reads only the names and addresses
+Each election plugin (a provider, such as raft) parses its own section. This module reads only the names and addresses
 in `members`, because a node finds its own name in that list, and because a load balancer can use the members as
-backends.
+backends. An `Instance` is one entry of `elections` in the configuration file.
 """
 
 from __future__ import annotations

@@ -37,12 +37,14 @@ def prefix_length(address: IPAddress, text: str) -> int | None:
     """
     if not text:
         return None
-    longest = address.max_prefixlen
-    if not (text.isascii() and text.isdigit() and len(text) <= 3 and 1 <= int(text) <= longest):
-        raise ValueError(f'expected a prefix length of 1-{longest} behind the "/", got "{text[:40]}"{_meant(text)}')
+    max_length = address.max_prefixlen
+    if not (text.isascii() and text.isdigit() and len(text) <= 3 and 1 <= int(text) <= max_length):
+        raise ValueError(
+            f'expected a prefix length of 1-{max_length} behind the "/", got "{text[:40]}"{_netmask_hint(text)}'
+        )
     length = int(text)
-    if length >= longest - 1:
-        return None if length == longest else length
+    if length >= max_length - 1:
+        return None if length == max_length else length
     network = ip_interface((address.packed, length)).network
     if address == network.network_address:
         raise ValueError(f"{address} is the address of the subnet {network} itself: name one that is in it")
@@ -57,12 +59,12 @@ def prefix_in(variable: str, address: IPAddress) -> str:
     :param variable: the variable's value, such as "24", "32,128" (for IPv4 and IPv6) or "auto".
     """
     parts = [part.strip().removeprefix("/") for part in variable.split(",")]
-    said = parts[-1] if address.version == 6 else parts[0]
-    is_default = said == "auto" or (address.version == 6 and parts == ["32"])
-    return "" if is_default else said
+    prefix = parts[-1] if address.version == 6 else parts[0]
+    is_default = prefix == "auto" or (address.version == 6 and parts == ["32"])
+    return "" if is_default else prefix
 
 
-def _meant(text: str) -> str:
+def _netmask_hint(text: str) -> str:
     """If `text` is a netmask, return a hint with the equivalent prefix length. Otherwise return ""."""
     if not _NETMASK.fullmatch(text):
         return ""
