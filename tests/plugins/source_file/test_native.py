@@ -390,7 +390,7 @@ def test_backend_has_the_port_of_its_scheme_when_none_is_given(url: str, address
         ("[address, arp]", "raft", ""),
         ("[address]", "raft", "neighbours are not told when the address moves"),
         ("[address]", "single", ""),
-        ("[arp]", "single", "nothing puts 10.0.0.9 on a device"),
+        ("[arp]", "single", "nothing puts 10.0.0.9 on an interface"),
     ],
 )
 def test_reader_warns_when_an_announcer_is_missing(announce: str, election: str, warning: str) -> None:
