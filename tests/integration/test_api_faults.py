@@ -217,7 +217,7 @@ def test_expired_token_is_told_and_read_again(tmp_path: Path) -> None:
 
             rig.api.do(lambda cluster: cluster.fail(Fail(status=403, reason="Forbidden"), when=is_of_leases))
             eventually(lambda: not rig.holders(), "no holder")
-            needed = "the rights to get, list, watch, create, update and patch leases in namespace kube-system"
+            needed = "permission to get, list, watch, create, update and patch leases in namespace kube-system"
             seen["rights"] = eventually(lambda: all(needed in rig.said(node) for node in rig.lab.nodes), "a reason")
             before = rig.api.asked()
             time.sleep(2)  # noqa: TID251 -- as above

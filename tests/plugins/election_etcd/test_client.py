@@ -12,7 +12,7 @@ from anyio.abc import SocketAttribute, SocketStream
 from tests.plugins.election_etcd.servers import Member
 
 from kubevip.testing import free_port
-from kubevip_election_etcd._client.connection import MOST_WRITES, Connection, connect
+from kubevip_election_etcd._client.connection import MAX_WRITES, Connection, connect
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.endpoint import parse_endpoint
 from kubevip_election_etcd._client.errors import CompactedError, EtcdError, LeaseNotFoundError
@@ -36,8 +36,8 @@ async def written(connection: Connection, *keys: str) -> Sequence[bytes]:
     """Write keys with a lease of their own, and return them."""
     grant = await connection.grant(60)
     names = [key.encode() for key in keys]
-    for start in range(0, len(names), MOST_WRITES):
-        part = names[start : start + MOST_WRITES]
+    for start in range(0, len(names), MAX_WRITES):
+        part = names[start : start + MAX_WRITES]
         await connection.write([Put(key=name, value=b"n1", lease=grant.lease) for name in part])
     return names
 

@@ -20,7 +20,7 @@ def config(**section: object) -> EtcdConfig:
 
 
 def test_one_url_is_all_that_is_needed() -> None:
-    assert config(endpoints=URL).places == config(endpoints=[URL]).places == (parse_endpoint(URL),)
+    assert config(endpoints=URL).parsed_endpoints == config(endpoints=[URL]).parsed_endpoints == (parse_endpoint(URL),)
     assert config(endpoints=URL).timing.ttl_seconds == 5
 
 

@@ -54,7 +54,7 @@ async def test_node_is_moved_to_whom_somebody_names(etcd_server: Member, tmp_pat
             await election.move("api", to)
             assert await nodes.holder() is nodes[to]
             assert await nodes.watch(1) == {to}
-        with pytest.raises(ElectionError, match="group 'api': n4 does not stand for it"):
+        with pytest.raises(ElectionError, match="group 'api': n4 is not a candidate for it"):
             await nodes["n1"].election.move("api", "n4")
 
 

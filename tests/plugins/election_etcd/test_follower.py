@@ -16,7 +16,7 @@ from kubevip_election_etcd._client.endpoint import parse_endpoint
 from kubevip_election_etcd._client.values import Listing, Put
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
-from kubevip_election_etcd._driver.lease import LeaseKeeper
+from kubevip_election_etcd._driver.lease import LeaseRenewer
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import Keys
 from kubevip_election_etcd._election.table import GroupTable
@@ -43,11 +43,11 @@ class Late:
 async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_path: Path) -> None:
     """Scenario 131."""
     keys = Keys(prefix=f"/{tmp_path.name}")
-    table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseKeeper(Timing(ttl_seconds=3), list, list)
+    table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseRenewer(Timing(ttl_seconds=3), list, list)
     seen = Event()
 
     def listed() -> None:
-        if len(table["api"].line):
+        if len(table["api"].queue):
             seen.set()
 
     follower = Follower(table, Groups("n1", table, writer, keeper), writer, 3, listed)
@@ -62,4 +62,4 @@ async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_
             with fail_after(10):
                 await seen.wait()
             tg.cancel_scope.cancel()
-    assert [candidate.node for candidate in table["api"].line] == ["n2"]
+    assert [candidate.node for candidate in table["api"].queue] == ["n2"]

@@ -11,10 +11,9 @@ from kubevip import Lease, Placement
 from kubevip_election_etcd._client.values import Deleted, KeyValue
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._election.keys import Keys, read_value, write_value
-from kubevip_election_etcd._election.line import Candidate
 from kubevip_election_etcd._election.participant import (
-    GO_BACK_SECONDS,
     PREFERENCE_SECONDS,
+    REQUEUE_SECONDS,
     UNFIT_MOVE_SECONDS,
     HandOver,
     Join,
@@ -22,6 +21,7 @@ from kubevip_election_etcd._election.participant import (
     Participant,
     Stay,
 )
+from kubevip_election_etcd._election.queue import Candidate
 from kubevip_election_etcd._election.table import GroupTable
 
 KEYS = Keys(prefix="/kubevip")
@@ -34,7 +34,7 @@ class Store:
     def __init__(self, placement: Placement | None = None, *, fitness: int = 100) -> None:
         self.table, self.revision = GroupTable("n1", KEYS), 0
         self.table.set_lease(LEASES["n1"])
-        self.mine.stand(placement or Placement(), fitness, 0.0)
+        self.mine.become_candidate(placement or Placement(), fitness, 0.0)
 
     @property
     def mine(self) -> Participant:
@@ -98,7 +98,7 @@ def test_nodes_that_disagree_go_back_only_now_and_then() -> None:
     for node in ("n1", "n2"):
         store.leave(node)
         store.join(node)
-    assert store.mine.decide(0.1) == Stay(until=GO_BACK_SECONDS)
+    assert store.mine.decide(0.1) == Stay(until=REQUEUE_SECONDS)
     store.leave("n3")  # nobody holds: this is no time to be polite
     assert store.mine.decide(0.2) == Stay()
     assert store.mine.created
@@ -176,7 +176,7 @@ def test_move_is_refused_to_a_node_that_would_give_it_away() -> None:
     assert store.mine.refusal("n1") == ""
     assert "cannot hold all of it" in store.mine.refusal("n2")
     assert "is unfit for it, or drained" in store.mine.refusal("n3")
-    assert store.mine.refusal("n4") == "n4 does not stand for it"
+    assert store.mine.refusal("n4") == "n4 is not a candidate for it"
 
 
 @pytest.mark.parametrize(
@@ -188,15 +188,15 @@ async def test_next_holder_reads_the_cause_from_the_last_key(fitness, is_drained
     reports = []
     participant = Participant("n2")
     participant.key = b"2"
-    participant.stand(Placement(), 100, 0)
+    participant.become_candidate(Placement(), 100, 0)
     value = write_value("n1", fitness, is_drained=is_drained)
     assert read_value(value) == ("n1", fitness)
-    participant.line.by_key[b"1"] = Candidate.of(SimpleNamespace(key=b"1", value=value, created=1))
-    participant.line.by_key[b"2"] = Candidate(key=b"2", node="n2", fitness=100, created=2)
+    participant.queue.by_key[b"1"] = Candidate.of(SimpleNamespace(key=b"1", value=value, created=1))
+    participant.queue.by_key[b"2"] = Candidate(key=b"2", node="n2", fitness=100, created=2)
     reporter = Reporter(SimpleNamespace(group="web", shares_lease=True, report=reports.append), participant, {})
     lease = Lease(math.inf)
     reporter.report_leadership(lease)
-    del participant.line.by_key[b"1"]
+    del participant.queue.by_key[b"1"]
     participant.decide(1)
     reporter.report_leadership(lease)
     assert reports[-1].cause.why == why

@@ -48,7 +48,7 @@ class Node:
         self.writes: list[Write] = []
         self.fitness = 100
         self.table.set_lease(lease)
-        self.table["api"].stand(placement, self.fitness, 0.0)
+        self.table["api"].become_candidate(placement, self.fitness, 0.0)
 
     @property
     def holds(self) -> bool:

@@ -1,4 +1,4 @@
-"""More Leases than the API bears cause no storm: a node keeps its Leases, and takes no more."""
+"""More Leases than the API can renew cause no storm: a node keeps its Leases, and takes no more."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 async def test_node_takes_no_more_leases_than_the_api_bears(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(election, "ROOM_SECONDS", 5.0)
+    monkeypatch.setattr(election, "RECOVERY_SECONDS", 5.0)
     caplog.set_level(logging.INFO, "kubevip.lease")
     async with AsyncExitStack() as stack:
         (node,) = await opened(stack, Leases(), tmp_path, "n1", config=MANY)
@@ -48,12 +48,12 @@ async def test_node_takes_no_more_leases_than_the_api_bears(
         status: Any = node.election.status()
         assert (status["leases"], status["held"]) == (30, len(held))
         (said,) = (it.getMessage() for it in caplog.records if "want a Lease each" in it.getMessage())
-        assert said.startswith("30 groups want a Lease each, and the API bears ")
+        assert said.startswith("30 groups want a Lease each, and the API can renew ")
         assert said in status["warnings"]
         node.way.latency = 0.001
         await sleep(20)
         assert all(stand.holds for stand in stands)
-        assert "the API bears the Leases of all 30 groups again" in caplog.messages
+        assert "the API can renew the Leases of all 30 groups again" in caplog.messages
 
 
 @pytest.mark.computing

@@ -193,7 +193,7 @@ async def test_move_takes_one_group_when_each_has_a_lease(server: Leases, tmp_pa
             await stand.follows()
         await n1.election.move("b", "n2")
         assert [stand.holds for stand in (*mine, *theirs)] == [True, False, False, True]
-        with pytest.raises(ElectionError, match="does not stand for Lease kube-system/lock-c"):
+        with pytest.raises(ElectionError, match="is not a candidate for Lease kube-system/lock-c"):
             await n1.election.move("c", "n2")
 
 

@@ -1,4 +1,7 @@
-"""Configuration of the etcd election."""
+"""The configuration of the etcd election, which chooses the node that holds each group of virtual IPs.
+
+The docstrings of `EtcdConfig` and its fields appear in the reference manual.
+"""
 
 from __future__ import annotations
 
@@ -74,21 +77,21 @@ class EtcdConfig:
         if (self.username is None) != (self.password_file is None):
             raise ValueError("username and passwordFile: one is of no use without the other")
         files = (self.ca_file, self.cert_file)
-        if not self.places[0].is_secure and any(files):
+        if not self.parsed_endpoints[0].is_secure and any(files):
             raise ValueError("caFile and certFile are for endpoints with https, and these have http")
 
     @property
-    def places(self) -> tuple[Endpoint, ...]:
+    def parsed_endpoints(self) -> tuple[Endpoint, ...]:
         """The parsed endpoints."""
         urls = (self.endpoints,) if isinstance(self.endpoints, str) else self.endpoints
         return tuple(map(parse_endpoint, urls))
 
     @property
     def timing(self) -> Timing:
-        """The time spans."""
+        """The renewal interval and the timeouts that follow from `ttl`."""
         return Timing(ttl_seconds=int(self.ttl))
 
     @property
     def keys(self) -> Keys:
-        """The names of the keys."""
+        """The layout of the etcd keys below `prefix`."""
         return Keys(prefix=self.prefix)

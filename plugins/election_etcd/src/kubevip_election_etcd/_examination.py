@@ -19,28 +19,28 @@ ANSWER_SECONDS = 3.0
 
 async def examine(config: EtcdConfig) -> Sequence[Finding]:
     """Read the keys once from each endpoint, concurrently."""
-    found: dict[str, Finding] = {place.url: Finding(fact="") for place in config.places}
+    found: dict[str, Finding] = {endpoint.url: Finding(fact="") for endpoint in config.parsed_endpoints}
 
-    async def ask(place: Endpoint) -> None:
-        found[place.url] = await _ask(config, place)
+    async def ask(endpoint: Endpoint) -> None:
+        found[endpoint.url] = await _examine_endpoint(config, endpoint)
 
     async with create_task_group() as tg:
-        for place in config.places:
-            tg.start_soon(ask, place)
+        for endpoint in config.parsed_endpoints:
+            tg.start_soon(ask, endpoint)
     return list(found.values())
 
 
-async def _ask(config: EtcdConfig, place: Endpoint) -> Finding:
+async def _examine_endpoint(config: EtcdConfig, endpoint: Endpoint) -> Finding:
     began = current_time()
     try:
-        async with connect(place, credentials_of(config), ANSWER_SECONDS) as connection:
+        async with connect(endpoint, credentials_of(config), ANSWER_SECONDS) as connection:
             listing = await connection.list(config.prefix.encode() + b"/")
     except EtcdError as error:
-        others = len(config.places) - 1
+        others = len(config.parsed_endpoints) - 1
         return Finding(
             fact=str(error),
             consequence=f"{others} other endpoint{'s are' if others > 1 else ' is'} left" if others else "nobody holds",
             remedy="see whether etcd runs there, and whether caFile, certFile and the user are those of this etcd",
         )
     took = round(1000 * (current_time() - began))
-    return Finding(fact=f"{place.url} answers within {took} ms; {len(listing.keys)} candidacies are written there")
+    return Finding(fact=f"{endpoint.url} answers within {took} ms; {len(listing.keys)} candidacies are written there")

@@ -1,4 +1,9 @@
-"""Registers the etcd election, in which the node with the oldest candidate key holds a group."""
+"""The entry point of the etcd election, in which the node with the oldest key in etcd holds a group of virtual IPs.
+
+kubevip's core calls `kubevip_elections` and gets a `Provider`: the election's name, its configuration class, and the
+functions that run it, describe it (`kubevip check`) and test it (`kubevip doctor`). An `Outlook` tells these functions
+on which node, and for which caller, the configuration is checked. The functions import gRPC only when they are called.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +36,11 @@ def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
     """
     from kubevip_election_etcd._client.credentials import Credentials
 
-    urls = ", ".join(endpoint.url for endpoint in config.places)
+    urls = ", ".join(endpoint.url for endpoint in config.parsed_endpoints)
     line = f"etcd at {urls} as {outlook.node_name}, keys below {config.prefix}; node lost {config.ttl + 1:g} s"
-    folders = [it.parent for it in (config.ca_file, config.cert_file, config.key_file) if it]
-    if outlook.asker == "node" and folders and not any(map(os.path.exists, folders)):
-        outlook = evolve(outlook, asker="elsewhere")
+    directories = [it.parent for it in (config.ca_file, config.cert_file, config.key_file) if it]
+    if outlook.asker == "node" and directories and not any(map(os.path.exists, directories)):
+        outlook = evolve(outlook, asker="elsewhere")  # check as for another machine, where files may be missing
     problems = [
         *outlook.try_file("caFile", config.ca_file, lambda path: Credentials(ca_file=path).context()),
         *outlook.try_file(
@@ -43,15 +48,17 @@ def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
         ),
     ]
     pair = Credentials(cert_file=config.cert_file, key_file=config.key_file)
-    of_key = outlook.try_file("keyFile", config.key_file, Path.read_bytes)  # OpenSSL does not say which file is missing
-    problems += of_key or outlook.try_file("certFile", config.cert_file, lambda _: pair.context())
-    if not config.places[0].is_secure and any(it.host not in _LOOPBACK for it in config.places):
+    key_problems = outlook.try_file(
+        "keyFile", config.key_file, Path.read_bytes
+    )  # OpenSSL does not say which file is missing
+    problems += key_problems or outlook.try_file("certFile", config.cert_file, lambda _: pair.context())
+    if not config.parsed_endpoints[0].is_secure and any(it.host not in _LOOPBACK for it in config.parsed_endpoints):
         problems.append(_warning("endpoints", "without https anybody on the network can take every group"))
     return Description(
         lines=(line,),
         firewall=tuple(
             f"out {endpoint.port}/tcp to {endpoint.host}"
-            for endpoint in config.places
+            for endpoint in config.parsed_endpoints
             if endpoint.host not in _LOOPBACK
         ),
         problems=tuple(problems),
@@ -70,13 +77,13 @@ async def examine_etcd(config: EtcdConfig, outlook: Outlook) -> Sequence[Finding
 
 
 def claims_etcd(config: EtcdConfig) -> str:
-    """Return the key prefix as an exclusive resource: two instances that share it would compete for groups."""
+    """Return the key prefix as an exclusive resource: two elections that share it would compete for groups."""
     return f"etcd prefix {config.prefix}"
 
 
 ETCD = Provider(
     name="etcd",
-    summary="The first in line in etcd holds the virtual IPs",
+    summary="The oldest candidate in etcd holds the virtual IPs",
     config=EtcdConfig,
     open=open_etcd,
     describe=describe_etcd,

@@ -1,1 +1,1 @@
-"""The Lease election: the holder of a Lease of Kubernetes holds the groups that name it."""
+"""The Lease election: the node that holds a Kubernetes Lease holds the virtual IPs that are assigned to that Lease."""

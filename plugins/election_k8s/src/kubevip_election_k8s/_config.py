@@ -1,4 +1,8 @@
-"""Configuration of the Lease election."""
+"""The configuration of the election `k8s`, in which the holder of a Kubernetes Lease answers for the virtual IPs.
+
+A group is a set of virtual IPs that fail over together. The docstrings of `LeaseConfig` and its fields appear in the
+reference manual.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,8 @@ from kubevip import Duration
 from kubevip_election_k8s._lease.timing import Timing
 from kubevip_k8s.options import ApiOptions, LeaseName, moved_with_pod, parse_lease_name
 
-#: kube-vip's name for the Lease of its control plane; that of its services, plndr-svcs-lock, is the source's.
+#: The name that kube-vip gives the Lease of the control plane. The plugin `source_k8s` has the default for Services,
+#: plndr-svcs-lock.
 DEFAULT_LEASE = "kube-system/plndr-cp-lock"
 
 
@@ -99,7 +104,7 @@ class LeaseConfig(ApiOptions):
 
     @property
     def timing(self) -> Timing:
-        """The time spans."""
+        """The three durations, checked against each other."""
         return Timing(
             lease_seconds=int(self.lease_duration),
             renew_seconds=self.renew_deadline,

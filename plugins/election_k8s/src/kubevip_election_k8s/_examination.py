@@ -18,7 +18,7 @@ ANSWER_SECONDS = 5.0
 
 
 async def examine(config: LeaseConfig) -> Sequence[Finding]:
-    """Read the Lease once, as an elector does."""
+    """Read the Lease once, and return the result. A failure comes with its consequence and a remedy."""
     lease = config.lease_name
     began = current_time()
     consequence = f"a holder gives up after {config.renew_deadline:g} s, and nobody takes over"

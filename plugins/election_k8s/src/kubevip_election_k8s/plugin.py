@@ -1,4 +1,9 @@
-"""Lease election: the holder of a Lease of Kubernetes holds the virtual IPs."""
+"""The entry point of the election `k8s`, in which the holder of a Kubernetes Lease holds the virtual IPs.
+
+kubevip's core calls `kubevip_elections` and gets a `Provider`: the election's name, its configuration class, and the
+functions that run it, describe it (`kubevip check`) and test it (`kubevip doctor`). An `Outlook` tells these functions
+for which node the configuration is checked. The functions import the election only when they are called.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +16,20 @@ from kubevip_election_k8s._config import LeaseConfig, Scope
 
 
 def open_lease(config: LeaseConfig, host: Host) -> AbstractAsyncContextManager[Election]:
-    """Open the election; it asks the API with the first candidacy."""
+    """Open the election. It contacts the API server when this node first becomes a candidate."""
     from kubevip_election_k8s._election.instance import open_instance
 
     return open_instance(config, host)
 
 
 def describe_lease(config: LeaseConfig, outlook: Outlook) -> Description:
-    """Name the Lease and how long clients wait; warn of a missing kubeconfig at its key."""
+    """Describe the Lease and the failover time, and warn if the configured kubeconfig is missing."""
     timing = config.timing
-    spans = f"{timing.lease_seconds:g}/{timing.renew_seconds:g}/{timing.retry_seconds:g} s"
+    durations = f"{timing.lease_seconds:g}/{timing.renew_seconds:g}/{timing.retry_seconds:g} s"
     one = "Lease" if config.scope is Scope.LEASE else "a Lease for each group, like"
     named = f"Leases {', '.join(config.leases) or 'of each Service'}"
     leases = named if config.scope is Scope.NAMED else f"{one} {config.lease}"
-    lines = (f"{leases} as {outlook.node_name}, {spans}; node lost {timing.max_failover_seconds:g} s",)
+    lines = (f"{leases} as {outlook.node_name}, {durations}; node lost {timing.max_failover_seconds:g} s",)
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():
         message = f"{config.kubeconfig} is not there"
@@ -41,7 +46,7 @@ async def examine_lease(config: LeaseConfig, outlook: Outlook) -> Sequence[Findi
 
 
 def claims_lease(config: LeaseConfig) -> str:
-    """Name the Lease that all groups share; "" where each group has its own."""
+    """Return the Lease as an exclusive resource, which no other election may use; "" if each group has its own."""
     return f"Lease {config.lease}" if config.scope is Scope.LEASE else ""
 
 

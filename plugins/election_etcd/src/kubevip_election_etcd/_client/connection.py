@@ -30,9 +30,9 @@ from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant,
 _PAGE = 1000
 
 #: etcd allows 128 operations in a transaction, and a conditional write counts as two.
-MOST_WRITES = 64
+MAX_WRITES = 64
 
-#: "DELETE" of mvccpb.Event.EventType; "EQUAL" and "CREATE" of Compare are 0 and 1.
+#: Values of etcd's enums: mvccpb.Event.EventType.DELETE, Compare.CompareResult.EQUAL and Compare.CompareTarget.CREATE.
 _DELETE = 1
 _EQUAL = 0
 _CREATE = 1
@@ -64,20 +64,22 @@ class Connection:
             return
         request = messages.AuthenticateRequest(name=credentials.username, password=credentials.password())
         try:
-            self.token = (await self._ask_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
+            self.token = (await self._request_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
         except AuthenticationOffError:  # after `auth enable`, the first rejected request authenticates again
             self.token = ""
 
     async def grant(self, ttl_seconds: int) -> Grant:
         """Request a lease. etcd may grant a longer TTL than requested."""
         request = messages.LeaseGrantRequest(TTL=ttl_seconds)
-        answer = await self._ask("Lease/LeaseGrant", request, messages.LeaseGrantResponse)
+        answer = await self._request("Lease/LeaseGrant", request, messages.LeaseGrantResponse)
         return Grant(lease=answer.ID, ttl_seconds=answer.TTL)
 
     async def revoke(self, lease: int) -> None:
         """Revoke a lease, which deletes its keys. An expired lease is not an error."""
         try:
-            await self._ask("Lease/LeaseRevoke", messages.LeaseRevokeRequest(ID=lease), messages.LeaseRevokeResponse)
+            await self._request(
+                "Lease/LeaseRevoke", messages.LeaseRevokeRequest(ID=lease), messages.LeaseRevokeResponse
+            )
         except LeaseNotFoundError:
             pass
 
@@ -109,7 +111,7 @@ class Connection:
         revision = 0
         while True:
             request = messages.RangeRequest(key=start, range_end=_end_of(prefix), limit=_PAGE, revision=revision)
-            answer = await self._ask("KV/Range", request, messages.RangeResponse)
+            answer = await self._request("KV/Range", request, messages.RangeResponse)
             revision = revision or answer.header.revision  # read all pages at the same revision
             keys += map(_key_value, answer.kvs)
             if not answer.more or not answer.kvs:
@@ -139,21 +141,22 @@ class Connection:
             yield next_changes
 
     async def write(self, writes: Sequence[Write]) -> None:
-        """Apply `writes` in one transaction. There may be up to `MOST_WRITES`, each for a different key.
+        """Apply `writes` in one transaction. There may be up to `MAX_WRITES`, each for a different key.
 
         :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
-        await self._ask("KV/Txn", request, messages.TxnResponse)
+        await self._request("KV/Txn", request, messages.TxnResponse)
 
-    async def _ask(self, method: str, request: Any, answer_type: Any) -> Any:
+    async def _request(self, method: str, request: Any, answer_type: Any) -> Any:
+        """Send one request and return the response. If etcd rejects the auth token, log in again and retry once."""
         try:
-            return await self._ask_once(method, request, answer_type)
+            return await self._request_once(method, request, answer_type)
         except TokenError:
             await self.authenticate()
-            return await self._ask_once(method, request, answer_type)
+            return await self._request_once(method, request, answer_type)
 
-    async def _ask_once(self, method: str, request: Any, answer_type: Any) -> Any:
+    async def _request_once(self, method: str, request: Any, answer_type: Any) -> Any:
         call: UnaryUnaryMethod[Any, Any] = UnaryUnaryMethod(self._channel, _path(method), object, answer_type)
         with translated(self.endpoint.url), fail_after(self._timeout_seconds):
             async with call.open(metadata=self._metadata()) as stream:
@@ -182,6 +185,7 @@ class Connection:
         return {"token": self.token} if self.token else {}
 
     def _why_ended(self, answer: Any) -> EtcdError:
+        """Return the error for a watch that etcd has ended. `answer` is its last response, or None."""
         if answer is not None and answer.compact_revision:
             return CompactedError(f"{self.endpoint.url}: revisions below {answer.compact_revision} are forgotten")
         why = answer.cancel_reason if answer is not None else ""
@@ -230,6 +234,7 @@ def _change(event: Any) -> Change:
 
 
 def _operation(write: Write) -> dict[str, Any]:
+    """Encode a write as one operation of a transaction. A deletion becomes a nested, conditional transaction."""
     match write:
         case Put(key=key, value=value, lease=lease):
             return {"request_put": {"key": key, "value": value, "lease": lease}}

@@ -1,4 +1,8 @@
-"""Errors of etcd, classified by how the caller should react."""
+"""Errors of etcd, classified by how the caller should react.
+
+The etcd client wraps each gRPC call in `translated`, so that its callers see only `EtcdError` and its subclasses, and
+never an exception of grpclib, h2 or `ssl`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class AuthenticationOffError(EtcdError):
     """Authentication is not enabled in this etcd cluster."""
 
 
-class BrokenOffError(EtcdError):
+class DisconnectedError(EtcdError):
     """The connection closed during a call, and etcd gave no reason."""
 
 
@@ -44,7 +48,7 @@ class CompactedError(EtcdError):
 def translated(endpoint: str) -> Generator[None]:
     """Convert library errors into an `EtcdError` that names the endpoint and, if known, the fix."""
     try:
-        with _cancellations_taken_back():
+        with _undoing_cancellation():
             yield
     except GRPCError as error:
         raise _error_of(endpoint, error) from error
@@ -57,15 +61,15 @@ def translated(endpoint: str) -> Generator[None]:
     except TimeoutError as error:
         raise EtcdError(f"{endpoint}: no answer in time") from error
     except OSError as error:
-        raise EtcdError(f"{endpoint}: {_why(error)}") from error
+        raise EtcdError(f"{endpoint}: {_describe_os_error(error)}") from error
     except (StreamTerminatedError, H2Error) as error:
-        raise BrokenOffError(f"{endpoint}: the connection broke: {error}") from error
+        raise DisconnectedError(f"{endpoint}: the connection broke: {error}") from error
     except (ProtocolError, DecodeError, AssertionError) as error:  # grpclib asserts that a message is complete
         raise EtcdError(f"{endpoint}: the answer is none of etcd's: {error}") from error
 
 
 @contextmanager
-def _cancellations_taken_back() -> Generator[None]:
+def _undoing_cancellation() -> Generator[None]:
     """Undo a task cancellation that grpclib has converted into an exception.
 
     When a connection breaks, grpclib cancels the waiting task and raises the cause in that task. asyncio considers the
@@ -83,7 +87,7 @@ def _cancellations_taken_back() -> Generator[None]:
         raise
 
 
-def _why(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     if isinstance(error, ConnectionResetError):  # a plain HTTP server usually resets a TLS handshake
         return "it closed the connection; does it have https?"
     if error.errno is not None and error.errno > 0:  # asyncio's own text repeats the address
@@ -92,21 +96,22 @@ def _why(error: OSError) -> str:
 
 
 def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
-    said = (error.message or error.status.name).removeprefix("etcdserver: ")
+    """Choose the `EtcdError` subclass for a gRPC status that etcd has returned."""
+    reason = (error.message or error.status.name).removeprefix("etcdserver: ")
     match error.status:
         case Status.NOT_FOUND:
-            return LeaseNotFoundError(f"{endpoint}: {said}")
+            return LeaseNotFoundError(f"{endpoint}: {reason}")
         case Status.OUT_OF_RANGE:
-            return CompactedError(f"{endpoint}: {said}")
+            return CompactedError(f"{endpoint}: {reason}")
         case Status.UNAUTHENTICATED:
-            return TokenError(f"{endpoint}: {said}")
+            return TokenError(f"{endpoint}: {reason}")
         # These two errors have no gRPC code of their own. etcd's client also compares the message text
         # (api/v3rpc/rpctypes/error.go).
-        case Status.INVALID_ARGUMENT if said == "user name is empty":
-            return TokenError(f"{endpoint}: {said}; set username and passwordFile")
-        case Status.FAILED_PRECONDITION if said == "authentication is not enabled":
-            return AuthenticationOffError(f"{endpoint}: {said}")
+        case Status.INVALID_ARGUMENT if reason == "user name is empty":
+            return TokenError(f"{endpoint}: {reason}; set username and passwordFile")
+        case Status.FAILED_PRECONDITION if reason == "authentication is not enabled":
+            return AuthenticationOffError(f"{endpoint}: {reason}")
         case Status.PERMISSION_DENIED:
-            return EtcdError(f"{endpoint}: {said}; the user needs to read and write all keys below the prefix")
+            return EtcdError(f"{endpoint}: {reason}; the user needs to read and write all keys below the prefix")
         case _:
-            return EtcdError(f"{endpoint}: {said}")
+            return EtcdError(f"{endpoint}: {reason}")

@@ -1,4 +1,8 @@
-"""The values that pass between the client and its callers."""
+"""The keys, watch events, writes and leases that the etcd client takes and returns.
+
+These plain values keep protobuf out of the election logic. A revision is etcd's counter of changes, and the create
+revision of a key is the revision at which the key was first written.
+"""
 
 from __future__ import annotations
 

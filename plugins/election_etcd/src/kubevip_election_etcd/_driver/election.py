@@ -1,4 +1,12 @@
-"""The election object that the core calls. All groups of this node share one connection and one lease."""
+"""The etcd election as kubevip's core sees it: chooses the node that holds each group of virtual IPs.
+
+The core calls `campaign` once for each group that this node could hold. Each candidate node writes a key for the group.
+The keys form a queue, and the node with the oldest key holds the group. All keys of a node are attached to one etcd
+lease, so etcd deletes them when the node stops renewing the lease.
+
+This module connects the components. `Link` keeps a connection open. On that connection, `LeaseRenewer` renews the
+lease, `Follower` watches the keys, and `Writer` sends the writes that `Groups` decides on.
+"""
 
 from __future__ import annotations
 
@@ -19,20 +27,20 @@ from kubevip_election_etcd._client.values import Put
 from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
-from kubevip_election_etcd._driver.lease import LeaseKeeper
+from kubevip_election_etcd._driver.lease import LeaseRenewer
 from kubevip_election_etcd._driver.link import Link
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import lease_of
-from kubevip_election_etcd._election.participant import GO_BACK_SECONDS
+from kubevip_election_etcd._election.participant import REQUEUE_SECONDS
 from kubevip_election_etcd._election.table import GroupTable
-from kubevip_election_etcd._will.last_will import LastWill
+from kubevip_election_etcd._will.cleanup_action import CleanupAction
 from kubevip_netfilter import clock
 
 logger = logging.getLogger("kubevip.etcd")
 
 #: How often the auth token is refreshed. An etcd token expires after five minutes by default, and the cleanup action
-#: (see `_will`) needs a valid token.
+#: (with which the parent process revokes the lease after a crash) needs a valid token.
 TOKEN_SECONDS = 60.0
 
 #: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
@@ -47,7 +55,7 @@ _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdElection]:
     """Run the election for the `async with` block. etcd is first contacted when `campaign` is called."""
     election = EtcdElection(config, host)
-    with election.will.kept():
+    with election.cleanup.registered():
         async with create_task_group() as tg:
             tg.start_soon(election.run)
             try:
@@ -77,18 +85,18 @@ class EtcdElection:
         node = host.node_name
         timing = config.timing
         credentials = credentials_of(config)
-        self._link = Link(config.places, credentials, timing.renew_seconds, Random(host.rng.getrandbits(64)))
-        self.will = LastWill(host.will, config.places, credentials)
+        self._link = Link(config.parsed_endpoints, credentials, timing.renew_seconds, Random(host.rng.getrandbits(64)))
+        self.cleanup = CleanupAction(host.will, config.parsed_endpoints, credentials)
         self._timing = timing
         self._last_terms = _last_terms.setdefault((host.state_dir, node, config.prefix), {})
         self._table = GroupTable(node, config.keys)
         self._writer = Writer()
-        self._keeper = LeaseKeeper(timing, self._lease_changed, self._lease_renewed)
-        self._groups = Groups(node, self._table, self._writer, self._keeper)
+        self._renewer = LeaseRenewer(timing, self._lease_changed, self._lease_renewed)
+        self._groups = Groups(node, self._table, self._writer, self._renewer)
         self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._mark_if_working)
         self._connection: Connection | None = None
-        self._is_wanted = Event()
-        self._drained = host.drained_backends
+        self._is_wanted = Event()  # set by the first call of `campaign`
+        self._drained = host.drained_backends  # the load balancer backends that an operator has drained
 
     @property
     def follows_fitness(self) -> bool:
@@ -96,19 +104,20 @@ class EtcdElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the lease IDs of a group's candidates, this node's first. They identify this etcd cluster.
+        """Return IDs by which a node can tell its own cluster's announcements from those of another cluster.
 
-        The cluster ID is not unique enough: etcd derives it from the members' URLs, so another cluster may have the
-        same ID.
+        The IDs are the lease IDs of the group's candidates, this node's first. etcd's cluster ID would not do: etcd
+        derives it from the members' URLs, so another cluster may have the same ID.
         """
-        if not self._keeper.id:
+        if not self._renewer.id:
             return ()
-        own = f"{self._keeper.id:x}"
-        return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._table[group].line))))
+        own = f"{self._renewer.id:x}"
+        return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._table[group].queue))))
 
     def why_nobody_leads(self, group: str) -> str:
         """Return why etcd is unusable, or "" if the connection works."""
-        return f"etcd cannot be used: {problem}" if (problem := self._link.problem) else ""
+        problem = self._link.problem
+        return f"etcd cannot be used: {problem}" if problem else ""
 
     async def run(self) -> None:
         """Wait for the first call of `campaign`, then run the election until cancelled."""
@@ -119,7 +128,7 @@ class EtcdElection:
 
     async def revoke(self) -> None:
         """Revoke the lease, which no group needs any more. If etcd cannot be reached, the lease expires."""
-        lease = self._keeper.id
+        lease = self._renewer.id
         if lease and not await self._link.ask_once(lambda connection: connection.revoke(lease)):
             logger.warning("lease=%x was not revoked, and blocks a successor until it ends by itself", lease)
 
@@ -128,7 +137,7 @@ class EtcdElection:
         group = candidacy.group
         participant = self._table[group]
         reporter = self._groups.reporters[group] = Reporter(candidacy, participant, self._last_terms)
-        participant.stand(candidacy.placement, candidacy.fitness.value, clock.now())
+        participant.become_candidate(candidacy.placement, candidacy.fitness.value, clock.now())
         self._is_wanted.set()
 
         async def follow_fitness() -> None:
@@ -145,7 +154,7 @@ class EtcdElection:
             async with create_task_group() as tg:
                 tg.start_soon(follow_fitness)
                 self._groups.review_groups((group,))
-                await reporter.give_away(let_go)
+                await reporter.run_handovers(let_go)
         finally:
             del self._groups.reporters[group]
             participant.withdraw()
@@ -158,18 +167,19 @@ class EtcdElection:
         :raises ElectionError: the node is no candidate, is unfit for the group, or did not take over in time.
         """
         participant = self._table[group]
-        line = participant.line
-        with move_on_after(GO_BACK_SECONDS):  # a node that requeues is briefly missing from the queue
+        queue = participant.queue
+        with move_on_after(REQUEUE_SECONDS):  # a node that requeues is briefly missing from the queue
             await self._groups.changed.wait_until(lambda _: not participant.refusal(to))
-        if why := participant.refusal(to):
+        why = participant.refusal(to)
+        if why:
             raise ElectionError(f"group {group!r}: {why}")
         self._groups.moving[group] = to
         self._groups.review_groups((group,))
         try:
             with fail_after(self._timing.ttl_seconds):
-                await self._groups.changed.wait_until(lambda _: line.first is not None and line.first.node == to)
+                await self._groups.changed.wait_until(lambda _: queue.first is not None and queue.first.node == to)
         except TimeoutError:
-            holder = line.first.node if line.first is not None else "nobody"
+            holder = queue.first.node if queue.first is not None else "nobody"
             raise ElectionError(
                 f"group {group!r}: {to} has not got it, {holder} holds it; {to} may be down, or behind a candidate "
                 "that is none of kubevip's"
@@ -180,19 +190,19 @@ class EtcdElection:
 
     def status(self) -> Mapping[str, object]:
         """Return the endpoint, the lease, its remaining time and any problems, as JSON-compatible data."""
-        keeper = self._keeper
+        renewer = self._renewer
         now = clock.now()
-        left = keeper.lease.remaining_seconds
+        left = renewer.lease.remaining_seconds
         described: dict[str, object] = {
             "endpoint": self._link.endpoint.url,
-            "lease": f"{keeper.id:x}" if keeper.id else None,
+            "lease": f"{renewer.id:x}" if renewer.id else None,
             "lease_seconds_left": round(left, 3) if left > 0 else None,
-            "renewals": keeper.renewals.status(),
-            "members": [self._describe_endpoint(url, now) for url in (it.url for it in self._link.endpoints)],
+            "renewals": renewer.renewals.status(),
+            "members": [self._describe_endpoint(endpoint.url, now) for endpoint in self._link.endpoints],
         }
         if self._follower.is_current:
             described["groups_without_spare"] = [
-                it for it in self._groups.reporters if not self._table[it].line.has_spare
+                it for it in self._groups.reporters if not self._table[it].queue.has_spare
             ]
         if self._groups.reporters and (left <= 0 or not self._follower.has_begun):
             described["waiting"] = f"waiting for etcd: {self._link.problem}"
@@ -202,9 +212,9 @@ class EtcdElection:
         described: dict[str, object] = {"name": "etcd", "address": url, "state": "not in use"}
         if self._link.is_up and url == self._link.endpoint.url:
             described |= {
-                "state": f"in use, lease {self._keeper.id:x}",
-                "heard_ms": round(1000 * (now - self._keeper.answered_at), 1),
-                "rtt_ms": round(1000 * self._keeper.answer_seconds, 1),
+                "state": f"in use, lease {self._renewer.id:x}",
+                "heard_ms": round(1000 * (now - self._renewer.answered_at), 1),
+                "rtt_ms": round(1000 * self._renewer.answer_seconds, 1),
             }
         elif problem := self._link.problems.get(url):
             described |= {"state": "unreachable", "problem": problem.removeprefix(f"{url}: ")}
@@ -215,7 +225,7 @@ class EtcdElection:
         self._connection = connection
         try:
             async with create_task_group() as tg:
-                tg.start_soon(self._keeper.run, connection)
+                tg.start_soon(self._renewer.run, connection)
                 tg.start_soon(self._follower.run, connection)
                 tg.start_soon(self._write, connection)
                 tg.start_soon(self._renew_token, connection)
@@ -232,26 +242,30 @@ class EtcdElection:
         try:
             await self._writer.run(connection)
         except LeaseNotFoundError:
-            self._keeper.lose()
+            self._renewer.lose()
             raise
 
     async def _share_drained(self, connection: Connection) -> None:
+        """Keep this node's list of drained backends in sync with the list in etcd, which all nodes share."""
+
         async def write(text: str) -> None:
             await connection.write([Put(key=self._table.keys.drained, value=text.encode(), lease=0)])
 
         await self._drained.keep_in(self._follower.drained, write)
 
     async def _renew_token(self, connection: Connection) -> None:
+        """Refresh the auth token regularly, so that the cleanup action always has a valid token."""
         while connection.has_user:
             await sleep(TOKEN_SECONDS)
             await connection.authenticate()
-            self.will.set(self._keeper.id, connection)
+            self.cleanup.set(self._renewer.id, connection)
 
     def _lease_changed(self) -> None:
+        """Start again with a new lease, or without one. The lease ID is part of the names of this node's keys."""
         self._writer.forget()
-        self._table.set_lease(self._keeper.id)
+        self._table.set_lease(self._renewer.id)
         self._groups.review_groups(self._table)
-        self.will.set(self._keeper.id, self._connection)
+        self.cleanup.set(self._renewer.id, self._connection)
 
     def _lease_renewed(self) -> None:
         self._mark_if_working()
@@ -259,9 +273,9 @@ class EtcdElection:
 
     def _mark_if_working(self) -> None:
         """Mark the connection as working, once there is a lease and the keys were read."""
-        if not self._link.is_up and self._keeper.id and self._follower.is_current:
+        if not self._link.is_up and self._renewer.id and self._follower.is_current:
             self._link.mark_working()
-            self.will.set(self._keeper.id, self._connection)
+            self.cleanup.set(self._renewer.id, self._connection)
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:

@@ -1,4 +1,8 @@
-"""Keeps a local copy of the election's keys: lists them, then watches from that revision."""
+"""Keeps a local copy of the election's keys: lists them, then watches from that revision.
+
+The etcd election runs `Follower.run` on each new connection. The keys say which nodes are candidates for each group of
+virtual IPs. After each change, the follower asks `Groups` to decide the next step for the affected groups.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,8 @@ class Follower:
         self._writer = writer
         self._ttl_seconds = ttl_seconds
         self._listed = listed
-        self._cluster = self._revision = 0
+        self._cluster = 0  # the ID of the etcd cluster at the last listing
+        self._revision = 0  # the highest revision seen; a listing with a lower one means that etcd lost data
         self.drained: Latest[str | None] = Latest(None)
         """The value of the key that lists drained backends: "" if the key is absent, None before the first sync."""
 
@@ -63,13 +68,14 @@ class Follower:
                 self._revision = max(self._revision, change.created)
                 if change.key == self._table.keys.drained:
                     self.drained.set(change.value.decode(errors="replace"))
-            if (group := self._table.change(change)) is not None:
+            group = self._table.change(change)
+            if group is not None:
                 groups[group] = None
         self._groups.review_groups(groups)
 
     def _apply_listing(self, listing: Listing) -> None:
-        is_other = self._cluster not in (0, listing.cluster) or listing.revision < self._revision
-        if is_other:  # etcd was restored from a backup or recreated, and the holder may not know yet
+        has_lost_data = self._cluster not in (0, listing.cluster) or listing.revision < self._revision
+        if has_lost_data:  # etcd was restored from a backup or recreated, and the holder may not know yet
             self._groups.store_quiet_until = clock.now() + self._ttl_seconds
             self._groups.review_at(self._groups.store_quiet_until)
         self._cluster = listing.cluster

@@ -1,4 +1,9 @@
-"""Executes each group's election decision, and passes the result to the group's `Reporter`."""
+"""Runs the etcd election's decisions for each group of virtual IPs.
+
+When a key, the lease or a timer changes, `Groups` asks the group's `Participant` (this node's state machine for the
+group) for the next step. It queues the resulting write to etcd, and lets the group's `Reporter` tell kubevip's core
+which node holds the group.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from anyio import Event, move_on_after
 
 from kubevip import Latest
 from kubevip_election_etcd._client.values import Delete, Put
-from kubevip_election_etcd._driver.lease import LeaseKeeper
+from kubevip_election_etcd._driver.lease import LeaseRenewer
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import write_value
@@ -24,26 +29,26 @@ class Groups:
     `changed` is set after each review. `moving` maps a group to the target node of a requested move.
     """
 
-    def __init__(self, node: str, table: GroupTable, writer: Writer, keeper: LeaseKeeper) -> None:
+    def __init__(self, node: str, table: GroupTable, writer: Writer, renewer: LeaseRenewer) -> None:
         self.changed: Latest[object] = Latest(None)
         self.moving: dict[str, str] = {}
-        self.reporters: dict[str, Reporter] = {}
+        self.reporters: dict[str, Reporter] = {}  # by group, while this node is a candidate for the group
         self.store_quiet_until = -math.inf  # after etcd lost its keys, take no group before this time
         self._node = node
         self._table = table
         self._writer = writer
-        self._keeper = keeper
-        self._reported_lease = keeper.lease
-        self._leaving: dict[str, Event] = {}
-        self._review_at = math.inf
-        self._is_earlier = Event()
+        self._renewer = renewer
+        self._reported_lease = renewer.lease
+        self._leaving: dict[str, Event] = {}  # by group; set when this node's key has been deleted
+        self._review_at = math.inf  # the time of the next scheduled review
+        self._rescheduled = Event()
 
     async def run(self) -> None:
         """Review all groups at the times scheduled with `review_at`, until cancelled."""
         while True:
             with move_on_after(self._review_at - clock.now()):
-                await self._is_earlier.wait()
-            self._is_earlier = Event()
+                await self._rescheduled.wait()
+            self._rescheduled = Event()
             if clock.now() >= self._review_at:
                 self._review_at = math.inf
                 self.review_groups(self._table)
@@ -51,8 +56,8 @@ class Groups:
     def review_groups(self, groups: Iterable[str]) -> None:
         """Decide and execute the next step for each of `groups`, and report the leadership to the core."""
         for group in groups:
-            if self._keeper.id:
-                self._carry_out(group)
+            if self._renewer.id:
+                self._execute_next_step(group)
             self._report_leadership(group)
             if group in self._leaving and self._table[group].is_idle:
                 self._leaving.pop(group).set()
@@ -71,7 +76,7 @@ class Groups:
         Groups that share the `Lease` object see renewals directly. They get a report only if the lease was replaced or
         has expired.
         """
-        lease = self._keeper.lease
+        lease = self._renewer.lease
         before = self._reported_lease
         self._reported_lease = lease
         for group, reporter in self.reporters.items():
@@ -79,13 +84,14 @@ class Groups:
                 self._report_leadership(group)
 
     def _report_leadership(self, group: str) -> None:
-        if (reporter := self.reporters.get(group)) is not None:
+        reporter = self.reporters.get(group)
+        if reporter is not None:
             is_waiting = clock.now() < self.store_quiet_until
-            reporter.report_leadership(self._keeper.lease, is_waiting_for_store=is_waiting)
+            reporter.report_leadership(self._renewer.lease, is_waiting_for_store=is_waiting)
 
-    def _carry_out(self, group: str) -> None:
+    def _execute_next_step(self, group: str) -> None:
         participant = self._table[group]
-        lease = self._keeper.id
+        lease = self._renewer.id
         match participant.decide(clock.now()):
             case Stay(until=until):
                 self.review_at(until)
@@ -100,11 +106,13 @@ class Groups:
             case Leave(created=created):
                 self._writer.ask(Delete(key=participant.key, created=created))
             case HandOver(why=why):
-                if (reporter := self.reporters.get(group)) is not None:
+                reporter = self.reporters.get(group)
+                if reporter is not None:
                     reporter.hand_over(why)
-        self._ask_to_move(group, lease)
+        self._sync_move_request(group, lease)
 
-    def _ask_to_move(self, group: str, lease: int) -> None:
+    def _sync_move_request(self, group: str, lease: int) -> None:
+        """Write the key that requests a move of `group`, or delete this node's request once the move is over."""
         key = self._table.move_keys.get(group)
         to = self.moving.get(group)
         if to is not None and self._table[group].move_to != to:
@@ -116,4 +124,4 @@ class Groups:
         """Schedule a review of all groups for `moment`, a time on `clock`, at the latest."""
         if moment < self._review_at:
             self._review_at = moment
-            self._is_earlier.set()
+            self._rescheduled.set()

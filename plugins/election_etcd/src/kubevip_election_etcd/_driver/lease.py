@@ -1,4 +1,8 @@
-"""Maintains the etcd lease to which all keys of this node are attached."""
+"""Maintains the etcd lease to which all keys of this node are attached.
+
+etcd deletes the keys when the lease expires, and other nodes then take over this node's virtual IPs. So each renewal
+also extends a local deadline, which passes shortly before the lease can expire in etcd.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from kubevip_election_etcd._election.timing import Timing
 from kubevip_netfilter import clock
 
 
-class LeaseKeeper:
+class LeaseRenewer:
     """Acquires an etcd lease, renews it, and acquires a new lease if it is lost.
 
     `id` is the lease ID in etcd, or 0 without a lease. `lease` is the local deadline by which this node must have
@@ -45,9 +49,9 @@ class LeaseKeeper:
         """
         while True:
             if not self.id:
-                await self._get(connection)
+                await self._acquire(connection)
             try:
-                await self._keep(connection)
+                await self._keep_renewing(connection)
             except LeaseNotFoundError:
                 self.lose()
 
@@ -57,7 +61,7 @@ class LeaseKeeper:
         self.id = 0
         self._changed()
 
-    async def _get(self, connection: Connection) -> None:
+    async def _acquire(self, connection: Connection) -> None:
         sent_at = clock.now()
         wanted = self._timing.ttl_seconds
         grant = await connection.grant(wanted)
@@ -71,7 +75,7 @@ class LeaseKeeper:
         self._changed()
         self._apply_grant(grant, sent_at)
 
-    async def _keep(self, connection: Connection) -> None:
+    async def _keep_renewing(self, connection: Connection) -> None:
         async with connection.renewing(self.id) as renew:
             while True:
                 sent_at = clock.now()
@@ -79,6 +83,7 @@ class LeaseKeeper:
                 await sleep(self._timing.renew_seconds)
 
     def _apply_grant(self, grant: Grant, sent_at: float) -> None:
+        """Extend the local deadline after etcd has granted or renewed the lease."""
         self.answered_at = clock.now()
         self.answer_seconds = self.answered_at - sent_at
         self.renewals.add(self.answer_seconds)

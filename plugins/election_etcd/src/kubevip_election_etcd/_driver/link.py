@@ -1,4 +1,8 @@
-"""Maintains a connection to etcd, and fails over to the next endpoint when the current one fails."""
+"""Maintains a connection to etcd, and fails over to the next endpoint when the current one fails.
+
+The etcd election passes `Link.run` a function that does all its work on one connection. `Link` calls that function
+again on each new connection, and remembers why each endpoint failed, for `kubevip status`.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +17,14 @@ from kubevip import Backoff
 from kubevip_election_etcd._client.connection import Connection, connect
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.endpoint import Endpoint
-from kubevip_election_etcd._client.errors import BrokenOffError, EtcdError
+from kubevip_election_etcd._client.errors import DisconnectedError, EtcdError
 
 logger = logging.getLogger("kubevip.etcd")
 
 #: The retry backoff. It starts after every endpoint has failed, and doubles up to the maximum. The delays are short,
 #: because a lease of three seconds has to survive several of them.
 FIRST_PAUSE_SECONDS = 0.05
-LONGEST_PAUSE_SECONDS = 0.4
+MAX_PAUSE_SECONDS = 0.4
 
 
 class Link:
@@ -33,12 +37,12 @@ class Link:
         self.endpoints = tuple(endpoints)
         self.endpoint = endpoints[0]
         self.problems = dict[str, str]()
-        self.is_up = False
+        self.is_up = False  # whether the current endpoint is known to work
         self._credentials = credentials
         self._answer_seconds = answer_seconds
         self._rng = rng
         self._failures = 0  # consecutive failures
-        self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
 
     @property
     def problem(self) -> str:
@@ -52,7 +56,7 @@ class Link:
             try:
                 async with connect(endpoint, self._credentials, self._answer_seconds) as connection:
                     await use(connection)
-            except BrokenOffError as error:
+            except DisconnectedError as error:
                 self._failed(f"{error}{'' if self.is_up else _hint(endpoint)}")
             except EtcdError as error:
                 self._failed(str(error))

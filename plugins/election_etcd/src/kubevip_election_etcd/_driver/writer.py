@@ -1,13 +1,14 @@
 """Sends writes to etcd in batches, and does not repeat a write that is still in flight.
 
-The watch confirms that a write was applied. The response to a write is only checked for errors.
+The etcd election decides on the same write again and again until it sees the result. Its watch of the keys confirms
+that a write was applied. The response to a write is only checked for errors.
 """
 
 from __future__ import annotations
 
 from anyio import Event
 
-from kubevip_election_etcd._client.connection import MOST_WRITES, Connection
+from kubevip_election_etcd._client.connection import MAX_WRITES, Connection
 from kubevip_election_etcd._client.values import Write
 
 
@@ -16,7 +17,7 @@ class Writer:
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, Write] = {}
-        self._sent: dict[bytes, Write] = {}
+        self._sent: dict[bytes, Write] = {}  # sent, but not yet seen by the watch
         self._has_work = Event()
 
     def ask(self, write: Write) -> None:
@@ -30,7 +31,7 @@ class Writer:
         self._sent.pop(key, None)
 
     def forget(self) -> None:
-        """Drop all writes, because their outcome is unknown. The next review queues the needed ones again."""
+        """Drop all writes, because their outcome is unknown. The election queues the needed ones again."""
         self._waiting.clear()
         self._sent.clear()
 
@@ -43,6 +44,6 @@ class Writer:
             await self._has_work.wait()
             self._has_work = Event()
             while self._waiting:
-                batch = [self._waiting.pop(key) for key in tuple(self._waiting)[:MOST_WRITES]]
+                batch = [self._waiting.pop(key) for key in tuple(self._waiting)[:MAX_WRITES]]
                 self._sent.update({write.key: write for write in batch})
                 await connection.write(batch)

@@ -1,8 +1,8 @@
-"""The layout of the keys in etcd. It is compatible with `etcdctl elect PREFIX/GROUP`.
+"""The layout of the election's keys in etcd. It is compatible with `etcdctl elect PREFIX/GROUP`.
 
-PREFIX/GROUP/LEASE is a candidate. Its value is the node name, followed by a space and the node's fitness (a health
-score from 0 to 100) unless the fitness is 100. A drained node writes its fitness as 00. The candidate with the oldest
-key holds the group.
+PREFIX/GROUP/LEASE is a node's candidacy for a group of virtual IPs, where LEASE is the ID of the node's etcd lease. Its
+value is the node name, followed by a space and the node's fitness (a health score from 0 to 100) unless the fitness is
+100. A drained node writes its fitness as 00. The candidate with the oldest key holds the group.
 
 PREFIX/GROUP:move names the target node of a requested move.
 
@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote
 from attrs import frozen
 
 #: The fitness of a node that is fully fit; see `kubevip.abc.SupportsFitness`.
-WHOLE = 100
+MAX_FITNESS = 100
 
 #: The end of a drained node's value. Earlier releases read it as the fitness 0.
 DRAINED_SUFFIX = b" 00"
@@ -24,7 +24,7 @@ DRAINED_SUFFIX = b" 00"
 _MOVE = ":move"
 
 #: Node names are truncated to this length, because another program may write a value of any length.
-_LONGEST_NAME = 80
+_MAX_NAME_LENGTH = 80
 
 
 @frozen(kw_only=True)
@@ -80,7 +80,7 @@ def write_value(node: str, fitness: int, *, is_drained: bool = False) -> bytes:
     """Return the value of a candidate's key."""
     if is_drained and not fitness:
         return node.encode() + DRAINED_SUFFIX
-    return (node if fitness >= WHOLE else f"{node} {fitness}").encode()
+    return (node if fitness >= MAX_FITNESS else f"{node} {fitness}").encode()
 
 
 def read_value(value: bytes) -> tuple[str, int]:
@@ -88,5 +88,5 @@ def read_value(value: bytes) -> tuple[str, int]:
     text = value.decode(errors="replace")
     node, _, fitness = text.rpartition(" ")
     if node and fitness.isascii() and fitness.isdecimal() and len(fitness) < 4:
-        return node[:_LONGEST_NAME], int(fitness)
-    return text[:_LONGEST_NAME], WHOLE
+        return node[:_MAX_NAME_LENGTH], int(fitness)
+    return text[:_MAX_NAME_LENGTH], MAX_FITNESS

@@ -1,4 +1,8 @@
-"""Decides this node's next election step for one group. The logic is deterministic, and uses no I/O and no clock.
+"""Decides this node's next step in the etcd election of one group of virtual IPs. It uses no I/O and no clock.
+
+The candidates' keys in etcd form a queue, oldest first. The caller keeps `Participant.queue` up to date, calls `decide`
+after each change, and executes the result. Each node publishes its fitness, a health score from 0 to 100. The coverage
+of a candidate is the part of that score that says how much of the group the node can serve.
 
 Rules
 1. The first candidate in the queue holds the group while its lease is valid. It needs no request to confirm that,
@@ -18,8 +22,8 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_election_etcd._election.keys import WHOLE
-from kubevip_election_etcd._election.line import Candidate, Line
+from kubevip_election_etcd._election.keys import MAX_FITNESS
+from kubevip_election_etcd._election.queue import Candidate, CandidateQueue
 
 if TYPE_CHECKING:
     from kubevip import Placement
@@ -27,11 +31,11 @@ if TYPE_CHECKING:
 #: Rate limits: the minimum time between two handovers for lack of fitness, and between two requeues of a node. They are
 #: needed because nodes with different configurations may never agree on the better candidate.
 UNFIT_MOVE_SECONDS = 10.0
-GO_BACK_SECONDS = 0.5
+REQUEUE_SECONDS = 0.5
 
 #: A node delays joining an empty queue by PREFERENCE_SECONDS for each node that is preferred over it, counting up to
-#: FURTHEST_RANK nodes.
-FURTHEST_RANK = 4
+#: MAX_PREFERRED_NODES nodes.
+MAX_PREFERRED_NODES = 4
 PREFERENCE_SECONDS = 0.05
 
 
@@ -71,18 +75,20 @@ class Participant:
     """
 
     def __init__(self, node: str) -> None:
-        self.line = Line()
+        self.queue = CandidateQueue()
         self.move_to = ""
         self.key = b""
-        self.fitness = WHOLE
+        self.fitness = MAX_FITNESS
         self.is_drained = False
         self.node = node
-        self._placement: Placement | None = None
-        self._stands_since = self._went_back_at = self._gave_away_at = -math.inf
-        self._next: tuple[bytes, int] | None = None  # key and grade of the next candidate, since `_next_since`
+        self._placement: Placement | None = None  # the group's preferred nodes; None while this node is no candidate
+        self._candidate_since = -math.inf
+        self._requeued_at = -math.inf  # when this node last moved to the end of the queue
+        self._handed_over_at = -math.inf  # when this node last handed the group to a fitter node
+        self._next: tuple[bytes, int] | None = None  # key and coverage of the next candidate, since `_next_since`
         self._next_since = math.inf
-        self._held: int = 0  # the create revision of the key with which this node holds the group
-        self._spent: int = 0  # the create revision of the key that must be deleted
+        self._held_revision: int = 0  # the create revision of the key with which this node holds the group
+        self._released_revision: int = 0  # the create revision of the key that must be deleted
         self._handing_over: HandOver | None = None
 
     @property
@@ -93,19 +99,19 @@ class Participant:
     @property
     def mine(self) -> Candidate | None:
         """This node's entry in the queue, if it has one."""
-        return self.line.by_key.get(self.key)
+        return self.queue.by_key.get(self.key)
 
     @property
     def created(self) -> int:
         """The create revision of this node's key while the node holds the group, else 0."""
         mine = self.mine
-        return self._held if mine is not None and mine.created == self._held else 0
+        return self._held_revision if mine is not None and mine.created == self._held_revision else 0
 
-    def stand(self, placement: Placement, fitness: int, now: float) -> None:
+    def become_candidate(self, placement: Placement, fitness: int, now: float) -> None:
         """Be a candidate for the group from now on."""
         self._placement = placement
         self.fitness = fitness
-        self._stands_since = now
+        self._candidate_since = now
 
     def withdraw(self) -> None:
         """Stop being a candidate. The caller must have withdrawn the group's addresses."""
@@ -114,50 +120,54 @@ class Participant:
 
     def let_go(self) -> None:
         """Release the group after its addresses were withdrawn. This node moves to the end of the queue."""
-        if (mine := self.mine) is not None:
-            self._spent = mine.created
-        self._held = 0
+        mine = self.mine
+        if mine is not None:
+            self._released_revision = mine.created
+        self._held_revision = 0
         self._handing_over = None
 
     def decide(self, now: float) -> Decision:
         """Return the next step at time `now`. The same step is returned until the queue reflects its result."""
         mine = self.mine
         if mine is None:
-            self._held = 0
+            self._held_revision = 0
             self._handing_over = None
             return self._join(now) if self._placement is not None else Stay()
-        if self._placement is None or mine.created == self._spent:
+        if self._placement is None or mine.created == self._released_revision:
             return Leave(created=mine.created)
         if mine.fitness != self.fitness:
             return Join()
-        if mine.created == self._held:
+        if mine.created == self._held_revision:
             return self._hold(mine, now)
-        if any(self._rank(other) < self._rank(mine) for other in self.line.behind(mine)):
-            if now >= (due := self._went_back_at + GO_BACK_SECONDS):
-                self._went_back_at = now
-                self._spent = mine.created
+
+        blocks_better_node = any(self._sort_key(other) < self._sort_key(mine) for other in self.queue.behind(mine))
+        if blocks_better_node:  # rule 2
+            due = self._requeued_at + REQUEUE_SECONDS
+            if now >= due:
+                self._requeued_at = now
+                self._released_revision = mine.created
                 return Leave(created=mine.created)
-            if self.line.first != mine:
+            if self.queue.first != mine:
                 return Stay(until=due)
-        if self.line.first == mine:
-            self._held = mine.created
+        if self.queue.first == mine:
+            self._held_revision = mine.created
             return self._hold(mine, now)
         return Stay()
 
     def refusal(self, to: str) -> str:
         """Say why the group cannot be moved to node `to`; "" if it can."""
-        found = next((one for one in self.line if one.node == to), None)
+        found = next((one for one in self.queue if one.node == to), None)
         if found is None:
-            return f"{to} does not stand for it"
-        if found.grade < max(one.grade for one in self.line):
-            what = "cannot hold all of it" if found.grade else "is unfit for it, or drained"
+            return f"{to} is not a candidate for it"
+        if found.coverage < max(one.coverage for one in self.queue):
+            what = "cannot hold all of it" if found.coverage else "is unfit for it, or drained"
             return f"{to} {what}, and would give it away again"
         return ""
 
     def _join(self, now: float) -> Decision:
         """Join the queue. If the queue is empty, first give preferred nodes time to join."""
-        due = self._stands_since + min(self._preference(self.node), FURTHEST_RANK) * PREFERENCE_SECONDS
-        return Stay(until=due) if now < due and not self.line else Join()
+        due = self._candidate_since + min(self._preference(self.node), MAX_PREFERRED_NODES) * PREFERENCE_SECONDS
+        return Stay(until=due) if now < due and not self.queue else Join()
 
     def _hold(self, mine: Candidate, now: float) -> Decision:
         """Keep the group, or decide to hand it to the next candidate. A handover is final until `let_go`."""
@@ -169,31 +179,34 @@ class Participant:
         return decision
 
     def _find_reason_to_move(self, mine: Candidate, now: float) -> Decision:
-        following = next(iter(self.line.behind(mine)), None)
-        state = (following.key, following.grade) if following is not None else None
+        """Decide whether this node, which holds the group, hands it to the next candidate (rule 3)."""
+        successor = next(iter(self.queue.behind(mine)), None)
+        state = (successor.key, successor.coverage) if successor is not None else None
         if state != self._next:
             self._next = state
             self._next_since = now
-        if following is None or following.node == self.node:
+        if successor is None or successor.node == self.node:
             return Stay()
-        if self.move_to == following.node and following.grade:
+        if self.move_to == successor.node and successor.coverage:
             return HandOver(why="moved")
-        if following.grade > mine.grade:
-            if now < (due := self._gave_away_at + UNFIT_MOVE_SECONDS):
+        if successor.coverage > mine.coverage:
+            due = self._handed_over_at + UNFIT_MOVE_SECONDS
+            if now < due:
                 return Stay(until=due)
-            self._gave_away_at = now
-            return HandOver(why="cannot hold all of it" if mine.grade else "is unfit")
+            self._handed_over_at = now
+            return HandOver(why="cannot hold all of it" if mine.coverage else "is unfit")
         fail_back_seconds = self._placement.fail_back_seconds if self._placement is not None else None
-        if fail_back_seconds is None or not self._rank(following) < self._rank(mine):
+        if fail_back_seconds is None or not self._sort_key(successor) < self._sort_key(mine):
             return Stay()
         due = self._next_since + fail_back_seconds
         return HandOver(why="preferred") if now >= due else Stay(until=due)
 
-    def _rank(self, candidate: Candidate) -> tuple[bool, int, int]:
+    def _sort_key(self, candidate: Candidate) -> tuple[bool, int, int]:
         """Return a candidate's sort key. The best candidate has the smallest key."""
-        is_move_target = candidate.node == self.move_to and candidate.grade > 0
-        return not is_move_target, -candidate.grade, self._preference(candidate.node)
+        is_move_target = candidate.node == self.move_to and candidate.coverage > 0
+        return not is_move_target, -candidate.coverage, self._preference(candidate.node)
 
     def _preference(self, node: str) -> int:
+        """Return the position of `node` in the list of preferred nodes. Unlisted nodes come last."""
         prefer = self._placement.prefer if self._placement is not None else ()
         return prefer.index(node) if node in prefer else len(prefer)

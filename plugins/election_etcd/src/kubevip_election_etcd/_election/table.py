@@ -1,4 +1,8 @@
-"""The local copy of the election state in etcd, with one `Participant` for each group."""
+"""The local copy of the election's keys in etcd, sorted by group of virtual IPs.
+
+The watch of etcd passes each changed key to `GroupTable`. The table updates the queue of candidates in the group's
+`Participant`, which is the state machine that decides this node's next step for that group.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,8 @@ from collections.abc import Iterable, Iterator
 
 from kubevip_election_etcd._client.values import Change, Deleted, KeyValue
 from kubevip_election_etcd._election.keys import Keys
-from kubevip_election_etcd._election.line import Candidate
 from kubevip_election_etcd._election.participant import Participant
+from kubevip_election_etcd._election.queue import Candidate
 
 
 class GroupTable:
@@ -28,7 +32,8 @@ class GroupTable:
 
     def __getitem__(self, group: str) -> Participant:
         """Return a group's participant, and create it if the group is unknown."""
-        if (found := self._participants.get(group)) is None:
+        found = self._participants.get(group)
+        if found is None:
             found = self._participants[group] = Participant(self._node)
             found.key = self.keys.candidate(group, self.lease)
         return found
@@ -42,7 +47,7 @@ class GroupTable:
     def list(self, found: Iterable[KeyValue]) -> None:
         """Replace all known keys with the result of a range request."""
         for participant in self._participants.values():
-            participant.line.by_key.clear()
+            participant.queue.by_key.clear()
             participant.move_to = ""
         self.move_keys.clear()
         for key in found:
@@ -50,7 +55,8 @@ class GroupTable:
 
     def change(self, change: Change) -> str | None:
         """Record that a key was written or deleted. Return the affected group, if any."""
-        if (subject := self.keys.subject_of(change.key)) is None:
+        subject = self.keys.subject_of(change.key)
+        if subject is None:
             return None
         participant = self[subject.group]
         match change:
@@ -58,16 +64,16 @@ class GroupTable:
                 participant.move_to = change.value.decode(errors="replace")
                 self.move_keys[subject.group] = change
             case KeyValue():
-                participant.line.by_key[change.key] = Candidate.of(change)
+                participant.queue.by_key[change.key] = Candidate.of(change)
             case Deleted() if subject.is_move:
                 participant.move_to = ""
                 self.move_keys.pop(subject.group, None)
             case Deleted():
-                participant.line.by_key.pop(change.key, None)
+                participant.queue.by_key.pop(change.key, None)
         return subject.group
 
     def forget(self, group: str) -> None:
         """Forget a group if it has no candidate on any node."""
         participant = self._participants.get(group)
-        if participant is not None and participant.is_idle and not participant.line and not participant.move_to:
+        if participant is not None and participant.is_idle and not participant.queue and not participant.move_to:
             del self._participants[group]

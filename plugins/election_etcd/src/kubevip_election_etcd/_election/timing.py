@@ -1,4 +1,7 @@
-"""The intervals and timeouts that are derived from the lease's TTL."""
+"""The intervals and timeouts of the etcd election, which all follow from the TTL of a node's etcd lease.
+
+The holder (the node that answers for a virtual IP) must stop answering before etcd lets its lease expire.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,10 @@ from attrs import frozen
 #: Renewals per TTL, so that the lease survives several lost renewals. The maximum interval lets a node detect an
 #: unresponsive endpoint quickly even with a long TTL.
 _RENEWALS = 5
-_LONGEST_PAUSE_SECONDS = 2.0
+_MAX_PAUSE_SECONDS = 2.0
 
 #: The minimum time that a holder needs to withdraw its addresses.
-_LEAST_MARGIN_SECONDS = 0.2
+_MIN_MARGIN_SECONDS = 0.2
 
 
 @frozen(kw_only=True)
@@ -27,9 +30,9 @@ class Timing:
     @property
     def renew_seconds(self) -> float:
         """How often the lease is renewed, and how long etcd may take to answer before another endpoint is asked."""
-        return min(self.ttl_seconds / _RENEWALS, _LONGEST_PAUSE_SECONDS)
+        return min(self.ttl_seconds / _RENEWALS, _MAX_PAUSE_SECONDS)
 
     @property
     def hold_seconds(self) -> float:
         """How long the holder may rely on the lease, counted from when it sent the renewal."""
-        return self.ttl_seconds - max(self.ttl_seconds / 10, _LEAST_MARGIN_SECONDS)
+        return self.ttl_seconds - max(self.ttl_seconds / 10, _MIN_MARGIN_SECONDS)

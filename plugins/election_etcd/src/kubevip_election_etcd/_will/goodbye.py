@@ -21,6 +21,7 @@ TYPE_CHECKING = False  # avoids importing `typing`, to save memory
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+#: The name under which the keeper imports and calls `say`.
 FUNCTION = "kubevip_election_etcd._will.goodbye:say"
 
 #: The timeout of the whole cleanup action, which is below the parent process's limit, and the timeout per endpoint. If
@@ -39,7 +40,7 @@ ACK = 0x1
 END_HEADERS = 0x4
 _STREAM = 1
 
-_LARGEST_FRAME_BYTES = 1 << 14  # section 4.2: the limit, unless a client raises it
+_MAX_FRAME_BYTES = 1 << 14  # section 4.2: the limit, unless a client raises it
 
 
 def frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
@@ -66,16 +67,16 @@ def say(payload: bytes) -> Iterator[None]:
 
     :raises OSError: every endpoint failed. The error is that of the last endpoint.
     """
-    will = json.loads(payload)
+    action = json.loads(payload)
     deadline = time.monotonic() + SECONDS
-    endpoints = iter(will["endpoints"])
+    endpoints = iter(action["endpoints"])
     problem = OSError("there is no endpoint")
-    is_asked = False
+    has_yielded = False
     for endpoint in endpoints:
         try:
-            with _Call(endpoint, will, min(deadline, time.monotonic() + ENDPOINT_SECONDS)) as call:
-                if not is_asked:
-                    is_asked = True
+            with _Call(endpoint, action, min(deadline, time.monotonic() + ENDPOINT_SECONDS)) as call:
+                if not has_yielded:
+                    has_yielded = True
                     yield
                 call.ask(bytes.fromhex(endpoint["request"]), min(deadline, time.monotonic() + ENDPOINT_SECONDS))
                 return
@@ -89,7 +90,7 @@ def say(payload: bytes) -> Iterator[None]:
 class _Call:
     """A connection to one endpoint that speaks HTTP/2."""
 
-    def __init__(self, endpoint: Mapping[str, str], will: Mapping[str, str], deadline: float) -> None:
+    def __init__(self, endpoint: Mapping[str, str], action: Mapping[str, str], deadline: float) -> None:
         self._deadline = deadline
         self._data = b""
         address = (endpoint["host"], int(endpoint["port"]))
@@ -97,9 +98,9 @@ class _Call:
         try:
             self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if endpoint["is_secure"]:
-                self._connection = _context(will).wrap_socket(self._connection, server_hostname=endpoint["host"])
+                self._connection = _context(action).wrap_socket(self._connection, server_hostname=endpoint["host"])
             self._connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0))
-            while self._next_frame()[:2] != (SETTINGS, 0):
+            while self._next_frame()[:2] != (SETTINGS, 0):  # skip to the server's own settings, which have no flags
                 pass
             self._connection.sendall(frame(SETTINGS, ACK, 0))
         except BaseException:
@@ -112,13 +113,13 @@ class _Call:
     def __exit__(self, *_: object) -> None:
         self._connection.close()
 
-    def ask(self, finished: bytes, deadline: float) -> None:
+    def ask(self, encoded: bytes, deadline: float) -> None:
         """Send an encoded request, and wait for the response.
 
         :raises OSError: etcd did not respond, or rejected the request.
         """
         self._deadline = deadline
-        self._connection.sendall(finished)
+        self._connection.sendall(encoded)
         while True:
             kind, flags, stream = self._next_frame()
             if kind == DATA and stream == _STREAM:
@@ -130,12 +131,12 @@ class _Call:
 
     def _next_frame(self) -> tuple[int, int, int]:
         """Return type, flags and stream of the next frame; discard its payload."""
-        head = self._read(9)
-        length = int.from_bytes(head[:3], "big")
-        if length > _LARGEST_FRAME_BYTES:
+        header = self._read(9)
+        length = int.from_bytes(header[:3], "big")
+        if length > _MAX_FRAME_BYTES:
             raise OSError("the server does not speak HTTP/2")
         self._read(length)
-        return head[3], head[4], int.from_bytes(head[5:9], "big")
+        return header[3], header[4], int.from_bytes(header[5:9], "big")
 
     def _read(self, count: int) -> bytes:
         while len(self._data) < count:
@@ -143,7 +144,7 @@ class _Call:
             if left <= 0:
                 raise TimeoutError("no answer in time")
             self._connection.settimeout(left)
-            data = self._connection.recv(_LARGEST_FRAME_BYTES)
+            data = self._connection.recv(_MAX_FRAME_BYTES)
             if not data:
                 raise OSError("the connection was closed")
             self._data += data
@@ -152,9 +153,9 @@ class _Call:
         return found
 
 
-def _context(will: Mapping[str, str]) -> ssl.SSLContext:
-    context = make_tls_context(ca_file=will["ca"])
+def _context(action: Mapping[str, str]) -> ssl.SSLContext:
+    context = make_tls_context(ca_file=action["ca"])
     context.set_alpn_protocols(["h2"])
-    if will["certificate"]:
-        context.load_cert_chain(will["certificate"], will["key"], password="")  # never prompt for a passphrase
+    if action["certificate"]:
+        context.load_cert_chain(action["certificate"], action["key"], password="")  # never prompt for a passphrase
     return context

@@ -1,4 +1,9 @@
-"""Finds out why this node takes a Lease, for the log and the history of failovers."""
+"""Finds out why this node takes a Lease, for the log and the history of failovers.
+
+The elector (the task that competes for a Kubernetes Lease) calls `CauseTracker` previous each write that makes this
+node the holder. The cause follows from the previous holder, and from what that holder left in the Lease: its identity
+if it stopped renewing, a request to move the Lease, or nothing if it released the Lease.
+"""
 
 from __future__ import annotations
 
@@ -18,54 +23,54 @@ class CauseTracker:
         self._candidate = candidate
         self._node = node
         self._clock = clock
-        self._before: str | None = None  # the previous holder's node
+        self._previous_holder: str | None = None  # the previous holder's node
         self.latest: Cause | None = None
         """Why this node last took the Lease; None if it never tried."""
 
     def note_holder(self) -> None:
         """Remember the current holder, if there is one."""
-        self._before = self._candidate.holder_node or self._before
+        self._previous_holder = self._candidate.holder_node or self._previous_holder
 
     def note_acquisition(self, now: float) -> None:
         """Record the cause when this node is about to acquire the Lease."""
         seen = self._candidate.seen
-        before = self._before
+        previous = self._previous_holder
         stood_at = in_loop_time(now, self._clock.now)
-        if seen is None or seen.record is None or before is None:
+        if seen is None or seen.record is None or previous is None:
             self.latest = Cause(why="first", kind="first", stood_at=stood_at)
             return
         request = read_move_request(seen)
-        if before == self._node and seen.holder:
+        if previous == self._node and seen.holder:
             kind = "restarted"
             why = "restarted"
-        elif before == self._node:
+        elif previous == self._node:
             kind = "returned"
             why = "nobody else took it"
         elif seen.holder:
             kind = "lost"
-            why = f"{before} is silent"
+            why = f"{previous} is silent"
         elif request.is_of_drain:
             kind = "drained"
-            why = f"{before} was drained"
+            why = f"{previous} was drained"
         elif request.fitness is not None:
             kind = "unfit"
-            why = f"{before} is unfit"
+            why = f"{previous} is unfit"
         elif request.to == self._node:  # by `kubevip move`, or by `failBack`
             kind = "moved"
-            why = f"{before} handed it over on request"
+            why = f"{previous} handed it over on request"
         else:
             kind = "stopped"
-            why = f"{before} let go"
+            why = f"{previous} let go"
         self.latest = Cause(
             why=why,
             kind=kind,
             silent_since=in_loop_time(seen.since, self._clock.now),
             stood_at=stood_at,
-            may_be_fault=kind == "stopped",  # after a crash the keeper releases the Lease in the same way
+            may_be_fault=kind == "stopped",  # after a crash, the parent process releases it the same way
         )
 
     def note_return(self, now: float) -> None:
-        """Record the cause when this node leads again, after it renewed too late but no other node took the Lease."""
+        """Record the cause when this node holds the Lease again, because no other node took it after it expired."""
         until = self._candidate.valid_until
         if math.isfinite(until):
             silent_since = in_loop_time(until, self._clock.now)

@@ -1,4 +1,9 @@
-"""Keeps the cleanup action up to date, with which the keeper releases the Leases if this process dies."""
+"""Tells the keeper (kubevip's parent process) how to release this node's Kubernetes Leases if this process dies.
+
+A released Lease lets another node take over at once, instead of after the Lease has expired. This module registers a
+cleanup action with the keeper: the name of a function in `goodbye`, and a payload with the credentials and one patch
+for each held Lease. The keeper runs its actions in the order of their order numbers.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ COLLECT_SECONDS = 0.02
 #: The action is registered again at this interval, because tokens from commands and cloud providers expire.
 RENEW_SECONDS = 60.0
 
-#: The order numbers in use. Each instance of the election in this process registers its action under its own number.
+#: The order numbers in use. A process may run several Lease elections, and each needs its own number.
 _orders: set[int] = set()
 
 #: Returns how the cleanup action can reach the API server now (see `goodbye.make`), or None if it cannot.
@@ -28,15 +33,18 @@ Access = Callable[[], Mapping[str, object] | None]
 
 
 class CleanupAction:
-    """The cleanup action of one instance of the election."""
+    """Keeps the cleanup action of one Lease election up to date."""
 
     def __init__(self, set_action: Will, identity: str, access: Access, *, may_patch: bool) -> None:
-        """Start with no Leases. Nothing is registered yet."""
+        """Start with no Leases.
+
+        `set_action` registers an action with the keeper, and `identity` is our holderIdentity.
+        """
         self._set_action = set_action
         self._identity = identity
         self._access = access
         self._may_patch = may_patch
-        self._held: dict[LeaseName, bytes] = {}
+        self._held: dict[LeaseName, bytes] = {}  # the patch that releases each held Lease
         self._changed = Event()
         self._order = 0
 
@@ -91,20 +99,20 @@ def access_of(credentials: Credentials | None) -> Mapping[str, object] | None:
     """
     if credentials is None or credentials.proxy is not None:
         return None
-    place = urlsplit(credentials.server)
-    is_secure = place.scheme == "https"
+    url = urlsplit(credentials.server)
+    is_secure = url.scheme == "https"
     access: dict[str, object] = {
-        "host": place.hostname,
-        "port": place.port or (443 if is_secure else 80),
-        "prefix": place.path.rstrip("/"),
-        "name": (credentials.tls_server_name or place.hostname) if is_secure else None,
+        "host": url.hostname,
+        "port": url.port or (443 if is_secure else 80),
+        "prefix": url.path.rstrip("/"),
+        "name": (credentials.tls_server_name or url.hostname) if is_secure else None,
         "ca": credentials.authority,
         "is_unverified": not credentials.is_verified,
         "certificate": credentials.certificate,
         "key": credentials.key,
         "headers": credentials.headers,
     }
-    if credentials.token_file is not None:  # renewed every hour, and read when it is needed
+    if credentials.token_file is not None:  # the token is rotated hourly, so the action reads the file itself
         access["token_file"] = str(credentials.token_file)
     else:
         access["authorization"] = credentials.authorization

@@ -1,4 +1,8 @@
-"""Reads and writes one Lease through the API."""
+"""Reads and writes one Kubernetes Lease for the leader election.
+
+The election logic (`Candidate`) does no I/O, and returns a `Read` or a `Write`. `LeaseClient` sends that decision to
+the API server. A write carries a record: the holder, duration and timestamps for the Lease's `spec`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ VERBS = "get, list, watch, create, update and patch"
 class LeaseClient:
     """Turns the decisions of a candidate into requests for `lease`.
 
-    :param labels: added to the Lease with every write, even if another elector created the Lease.
+    :param labels: added to the Lease with every write, even if another program created the Lease.
     """
 
     def __init__(self, api: Api, lease: LeaseName, labels: dict[str, str]) -> None:
@@ -50,5 +54,5 @@ class LeaseClient:
         if isinstance(error, Unauthorized):
             return f"{error}; the token or certificate has expired, or is for another cluster"
         if isinstance(error, Forbidden):
-            return f"{error}; kubevip needs the rights to {VERBS} leases in namespace {self.lease.namespace}"
+            return f"{error}; kubevip needs permission to {VERBS} leases in namespace {self.lease.namespace}"
         return str(error)

@@ -1,4 +1,8 @@
-"""Shares the backends that `kubevip backend` has drained, in an annotation of the election's Lease."""
+"""Shares the backends that `kubevip backend` has drained, in an annotation of the election's Lease.
+
+An operator drains a load balancer's backend on one node, and the backend must stay drained after a failover. So each
+node writes its changes to the annotation, and learns the changes of other nodes from its watch of the Leases.
+"""
 
 from __future__ import annotations
 
@@ -24,18 +28,18 @@ class DrainedAnnotation:
         self._api = api
         self._namespace = namespace
         self._drained = drained
-        self._carrier: str | None = None
-        self._stored: Latest[str | None] = Latest(None)
+        self._lease_name: str | None = None  # the Lease that has the annotation
+        self._stored: Latest[str | None] = Latest(None)  # the annotation's value; None while no Lease is known
 
     def apply_lease(self, name: str, lease: JsonObject | None) -> None:
-        """Record the watch's state of a Lease; None: it is gone."""
-        if lease is not None and name <= (self._carrier or name):
+        """Record a Lease that the watch has reported. `lease` is None if the Lease was deleted."""
+        if lease is not None and name <= (self._lease_name or name):
             text = str(annotations_of(lease).get(ANNOTATION, ""))
-            self._carrier = name
+            self._lease_name = name
             if text != self._stored.value:
                 self._stored.set(text)
-        elif name == self._carrier:
-            self._carrier = None
+        elif name == self._lease_name:
+            self._lease_name = None
             self._stored.set(None)
 
     async def run(self) -> None:
@@ -43,12 +47,12 @@ class DrainedAnnotation:
         await self._drained.keep_in(self._stored, self._write)
 
     async def _write(self, text: str) -> None:
-        path = LEASES.path(self._namespace, self._carrier)
+        path = LEASES.path(self._namespace, self._lease_name)
         patch = {"metadata": {"annotations": {ANNOTATION: text}}}
         try:
             await self._api.request(
                 "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
             )
         except ApiError as error:
-            logger.warning("lease=%s: cannot tell the other nodes of drained backends yet: %s", self._carrier, error)
+            logger.warning("lease=%s: cannot tell the other nodes of drained backends yet: %s", self._lease_name, error)
             await sleep(RETRY_SECONDS)

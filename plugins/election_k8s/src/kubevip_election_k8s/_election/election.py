@@ -1,4 +1,9 @@
-"""The `k8s` election as the core sees it: maps each group to its Leases, and runs one elector for each Lease."""
+"""The election `k8s` as kubevip's core sees it: the holder of a Kubernetes Lease holds a group of virtual IPs.
+
+The core calls `campaign` once for each group that this node could hold. `LeaseElection` maps the group to its Leases,
+and starts an `Elector` for each: the task that acquires and renews one Lease. The configured `scope` decides whether
+all groups share one Lease or each group has its own. All electors share one watch and one rate limiter.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ from kubevip_k8s.options import parse_lease_name
 
 logger = logging.getLogger("kubevip.lease")
 
-#: The interval of the search for Leases of groups that are gone; stretched by up to two.
+#: The interval of the search for Leases whose group was removed. A random factor from 1 to 2 lengthens it.
 CLEANUP_SECONDS = 60.0
 
 #: This many problems are shown in `status`.
@@ -42,12 +47,13 @@ MAX_PROBLEMS = 3
 SETTLE_SECONDS = 10.0
 
 #: The overload is over when the rate limiter has refused no Lease for this long.
-ROOM_SECONDS = 60.0
+RECOVERY_SECONDS = 60.0
 
 #: The namespace of the Leases that kubelets use as heartbeats.
 NODE_LEASES = "kube-node-lease"
 
-#: Random bits that make an identity unique: after the loss of the state directory the incarnations begin at one again.
+#: Random bits that make a holder identity unique. The incarnation (a counter of kubevip's starts on this node) is not
+#: enough, because it begins at 1 again if the state directory is lost.
 UNIQUE_BITS = 40
 
 #: The last terms that this process reported, by state directory, node and Lease. An election that is opened again must
@@ -72,15 +78,15 @@ class _OverloadWarning:
                 continue
             held = sum(elector.candidate.is_ours for elector in self._electors.values())
             self.text = (
-                f"{len(self._electors)} groups want a Lease each, and the API bears {self._limiter.max_leases} of this "
-                f"node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the {held} that "
-                "it holds, and takes no more. Put several addresses into one group, or let raft elect"
+                f"{len(self._electors)} groups want a Lease each, and the API can renew {self._limiter.max_leases} for "
+                f"this node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the "
+                f"{held} that it holds, and takes no more. Put several addresses into one group, or let raft elect"
             )
             logger.warning("%s", self.text)
-            while await self._is_refused_within(ROOM_SECONDS):
+            while await self._is_refused_within(RECOVERY_SECONDS):
                 pass
             self.text = ""
-            logger.info("the API bears the Leases of all %s groups again", len(self._electors))
+            logger.info("the API can renew the Leases of all %s groups again", len(self._electors))
 
     async def _is_refused_within(self, seconds: float) -> bool:
         self._limiter.refused.set(False)
@@ -89,12 +95,12 @@ class _OverloadWarning:
 
 
 class LeaseElection:
-    """Elects on one Lease, or on one for each group. The electors run in the task group `tasks`."""
+    """Runs this node's side of the election, for all groups. The electors run in the task group `tasks`."""
 
     def __init__(
         self, config: LeaseConfig, host: Host, api: Api, tasks: TaskGroup, clock: Clock, access: Access
     ) -> None:
-        """Put the parts together; nothing happens before `run`."""
+        """Create the components. Nothing happens before `run`."""
         self._config = config
         self._api = api
         self._tasks = tasks
@@ -103,7 +109,7 @@ class LeaseElection:
         self._lease = config.lease_name
         self._leases = tuple(map(parse_lease_name, sorted(set(config.leases))))  # in the order in which they are taken
         self._rng = Random(host.rng.getrandbits(64))
-        # Two processes of a node must never renew for each other, nor one for its predecessor.
+        # The identity is unique to this process, so that it never renews a Lease that another process acquired.
         self._identity = f"{host.node_name}_{host.incarnation}-{self._rng.getrandbits(UNIQUE_BITS):010x}"
         self.cleanup = CleanupAction(host.will, self._identity, access, may_patch=config.may_patch)
         self._last_terms = _last_terms.setdefault((host.state_dir, host.node_name, config.lease), {})
@@ -113,12 +119,12 @@ class LeaseElection:
         self._drained = DrainedAnnotation(api, self._lease.namespace, host.drained_backends)
         self._limiter = RateLimiter(clock, config.timing.retry_seconds)
         self._overload = _OverloadWarning(self._limiter, self._electors)
-        self._is_wanted = Event()
+        self._is_wanted = Event()  # set by the first call of `campaign`
         is_named = config.scope is Scope.NAMED
         selector = {
             Scope.LEASE: {"fieldSelector": f"metadata.name={self._lease.name}"},
             Scope.SERVICE: {"labelSelector": f"{SCOPE_LABEL}={scope_label(self._lease)}"},
-            # kube-vip's Leases have no label; those of the kubelets are most of the others
+            # kube-vip's Leases have no label to select by. Exclude at least the many Leases of the kubelets.
             Scope.NAMED: {"fieldSelector": f"metadata.namespace!={NODE_LEASES}"},
         }[config.scope]
         watched = config.namespace if is_named else self._lease.namespace
@@ -136,11 +142,14 @@ class LeaseElection:
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true: an unfit holder hands its Lease to a node that is ready, and keeps it while nobody does."""
+        """Always true: a holder that fails its health checks hands its Lease over once another node is ready."""
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the UID of the group's Lease, or nothing until the Lease has been read."""
+        """Return IDs by which a node can tell its own cluster's announcements from those of another cluster.
+
+        The only ID is the UID of the group's Lease. The result is empty until the Lease has been read.
+        """
         elector = self._electors.get(self._key(self._leases_of(group)[0]))
         seen = elector.candidate.seen if elector is not None else None
         uid = text(seen.lease, "metadata", "uid") if seen is not None else ""
@@ -152,7 +161,7 @@ class LeaseElection:
         return next((it.problem for it in electors if it is not None and it.problem), "")
 
     async def run(self) -> None:
-        """Follow the Leases from the first candidacy on, until cancelled."""
+        """Wait for the first call of `campaign`, then watch the Leases until cancelled."""
         await self._is_wanted.wait()
         async with create_task_group() as tg:
             tg.start_soon(self._watch.run)
@@ -164,7 +173,7 @@ class LeaseElection:
                 tg.start_soon(self._overload.run)
 
     async def _delete_leftovers(self) -> None:
-        """Delete the Leases of groups that are gone, one after the other; if forbidden, log that and leave them."""
+        """Regularly delete the Leases of removed groups. Stop for good if RBAC forbids the deletion."""
         while True:
             await sleep(CLEANUP_SECONDS * self._rng.uniform(1, 2))  # not all nodes at once
             for found in tuple(self._leftovers.due(self._clock.now(), self._electors.keys())):
@@ -201,17 +210,17 @@ class LeaseElection:
 
         :raises ElectionError: `to` did not ask for the Lease in time, or another node was faster.
         """
-        lease = self._leases_of(group)[0]  # the others follow it
+        lease = self._leases_of(group)[0]  # the group's other Leases follow the first one
         elector = self._electors.get(self._key(lease))
         if elector is None:
-            raise ElectionError(f"group {group!r}: this node does not stand for Lease {lease}")
+            raise ElectionError(f"group {group!r}: this node is not a candidate for Lease {lease}")
         await elector.move(to)
 
     def status(self) -> Mapping[str, object]:
-        """Return leader, term (as reported, from the Lease's transitions) and problems, JSON-compatible.
+        """Return the holder, the term and any problems, as JSON-compatible data for `kubevip status`.
 
-        With `scope: service` each group has its own leader: `leases` is how many are wanted, `held` how many this node
-        has, and `bearable` how many this node can renew.
+        With `scope: service` each group has its own holder. `leases` is then the number of Leases that this node
+        competes for, `held` is the number that it holds, and `bearable` is the number that it could renew.
         """
         electors = tuple(self._electors.values())
         problems = {elector.problem: None for elector in electors if elector.problem}
@@ -221,7 +230,7 @@ class LeaseElection:
             "identity": self._identity,
             "leases": len(electors),
             "warnings": [
-                *_first(list(problems)),
+                *_shorten_problems(list(problems)),
                 *filter(None, (self._overload.text, self._watch.problem, *self._warn_of_other_holders())),
             ],
         }
@@ -268,6 +277,7 @@ class LeaseElection:
         return str(lease) if self._config.scope is Scope.NAMED else lease.name
 
     def _elector_of(self, lease: LeaseName) -> Elector:
+        """Return the elector of a Lease, and start one if there is none."""
         key = self._key(lease)
         if key in self._electors:
             return self._electors[key]
@@ -288,6 +298,7 @@ class LeaseElection:
         return elector
 
     def _is_alone(self, elector: Elector) -> bool:
+        """Return whether no elector other than `elector` has a problem."""
         return not any(it.problem for it in self._electors.values() if it is not elector)
 
     def _on_lease(self, name: str, lease: JsonObject | None, version: str, absent_since: float) -> None:
@@ -299,13 +310,14 @@ class LeaseElection:
             elector.apply_lease(lease, version, absent_since)
 
     def _on_list(self, names: frozenset[str], version: str) -> None:
+        """Tell each elector whose Lease is missing from a full list that the Lease does not exist."""
         self._leftovers.apply_list(names)
         for name, elector in self._electors.items():
-            if name not in names and self._config.scope is not Scope.SERVICE:  # others may be there without the label
+            if name not in names and self._config.scope is not Scope.SERVICE:  # that scope lists only labelled Leases
                 elector.apply_lease(None, version, math.inf)
 
 
-def _first(problems: list[str]) -> list[str]:
+def _shorten_problems(problems: list[str]) -> list[str]:
     """Return a few problems, and how many more there are: in an outage each of many Leases has its own."""
     more = len(problems) - MAX_PROBLEMS
     return [*problems[:MAX_PROBLEMS], f"and {more} more Leases with problems"] if more > 0 else problems

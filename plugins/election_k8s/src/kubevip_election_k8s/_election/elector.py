@@ -1,6 +1,11 @@
-"""Competes for one Lease: sends the requests that `Candidate` decides on, and reports the holder to the groups.
+"""Competes for one Kubernetes Lease, on behalf of the groups of virtual IPs that depend on the Lease.
 
-There is one elector for each Lease, however many groups use the Lease. So a thousand groups cost one renewal.
+The loop in `Elector._campaign` repeats three steps. It reports the current holder to the groups. It asks `Candidate`
+(the election rules) and `Transfer` (the rules for moving a Lease to another node) what to do. Then it waits, or sends
+the request and passes the outcome back to `Candidate`.
+
+There is one elector for each Lease, however many groups use the Lease, so a thousand groups cost one renewal. Fitness
+is a node's health score from 0 to 100. A less fit node waits longer before it takes a free Lease.
 """
 
 from __future__ import annotations
@@ -44,9 +49,9 @@ SPREAD_SECONDS = 0.02
 UNFIT_SECONDS = 2.0
 LESS_FIT_SECONDS = 0.2
 
-#: Each preferred node has this head start over the next one, up to this rank.
+#: A node waits this long for each node that is preferred over it, counting up to MAX_PREFERRED_NODES nodes.
 PREFERENCE_SECONDS = 0.05
-FURTHEST_RANK = 4
+MAX_PREFERRED_NODES = 4
 
 
 class Elector:
@@ -74,7 +79,7 @@ class Elector:
         """
         self.lease = client.lease
         self.candidate = candidate
-        self.problem = ""
+        self.problem = ""  # why the last request failed, or ""
         self._client = client
         self._clock = clock
         self._rng = rng
@@ -83,14 +88,14 @@ class Elector:
         self._is_alone = is_alone
         self._candidacies = Candidacies(candidate, node, clock, last_terms)
         self._transfer = Transfer(candidate.identity, node)
-        self._count = Latest(0)
-        self._changes: Latest[object] = Latest(None)
-        self._is_inactive = Latest(True)
+        self._group_count = Latest(0)
+        self._changes: Latest[object] = Latest(None)  # set to a new object to wake the loop
+        self._is_inactive = Latest(True)  # true while this node neither competes for the Lease nor releases it
         self._campaign_scope: CancelScope | None = None
         self._cause = CauseTracker(candidate, node, clock)
-        self._refused_until = -math.inf  # the rate limiter refused the Lease
-        self._drawn_for = -math.inf
-        self._spread_seconds = 0.0
+        self._refused_until = -math.inf  # after the rate limiter refused the Lease, do not try before this time
+        self._spread_drawn_for = -math.inf  # the random delay is drawn once for each change of the Lease
+        self._spread_seconds = 0.0  # the random delay; see SPREAD_SECONDS
 
     @property
     def is_idle(self) -> bool:
@@ -109,29 +114,29 @@ class Elector:
         When the last group leaves, this method waits until the Lease is released, for at most the candidacy's grace
         time.
         """
-        mine = GroupReport(candidacy)
+        report = GroupReport(candidacy)
         cause = self._cause.latest  # a group that is added later did not suffer the outage
-        self._candidacies.add(mine, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
+        self._candidacies.add(report, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
         self._is_inactive.set(False)
-        self._count.set(len(self._candidacies))
+        self._group_count.set(len(self._candidacies))
         fitness = candidacy.fitness.value
         try:
             while True:
                 fitness = await candidacy.fitness.wait_for_change(fitness)
                 self._changes.set(object())
         finally:
-            self._candidacies.remove(mine)
-            self._count.set(len(self._candidacies))
+            self._candidacies.remove(report)
+            self._group_count.set(len(self._candidacies))
             if not self._candidacies:
                 if self._campaign_scope is None:
                     self._is_inactive.set(True)
                 else:
                     self._campaign_scope.cancel()
                 with move_on_after(candidacy.grace_seconds, shield=True):
-                    await self._is_inactive.wait_until(lambda rests: rests or bool(self._candidacies))
+                    await self._is_inactive.wait_until(lambda is_inactive: is_inactive or bool(self._candidacies))
 
     def apply_lease(self, lease: JsonObject | None, version: str, absent_since: float) -> None:
-        """Record the Lease as a watch or a list has it, and since when it was absent before."""
+        """Record the Lease from a watch or a list. `absent_since` says since when it was missing before that."""
         now = self._clock.now()
         self.candidate.apply_lease(lease, version, now, absent_since)
         if self.candidate.holder_node is not None and not self.candidate.is_ours:
@@ -142,12 +147,12 @@ class Elector:
     async def run(self) -> None:
         """Compete whenever a group needs the Lease, until cancelled. Releases it when the last group has left."""
         while True:
-            await self._count.wait_until(bool)
+            await self._group_count.wait_until(bool)
             self._campaign_scope = CancelScope()
             with self._campaign_scope:
                 await self._campaign()
             self.candidate.let_go()
-            await self._release()  # a candidacy that comes meanwhile waits for its end
+            await self._release()  # a group that is added meanwhile waits until the release is complete
             self._campaign_scope = None
             if not self._candidacies:
                 self._is_inactive.set(True)
@@ -200,7 +205,7 @@ class Elector:
             self._clock.stamp(),
             fitness=self._candidacies.fitness,
             fail_back_seconds=self._candidacies.fail_back_seconds(self.candidate.holder_node),
-            first_seconds=self._others_first_seconds,
+            first_seconds=self._head_start_seconds,
             delay_seconds=self._delay_seconds(),
         )
 
@@ -220,7 +225,8 @@ class Elector:
     async def _execute(self, decision: Decision, now: float, known: object, due: float) -> None:
         """Wait, or send a request once the rate limiter allows it. Drop the request if it has become out of date.
 
-        :param due: when the answer is needed.
+        :param known: the value of `_changes` when the decision was made.
+        :param due: when the response is needed. Infinity means no deadline, and minus infinity means first of all.
         """
         if isinstance(decision, Wait):
             with move_on_after(decision.until - now):
@@ -237,13 +243,13 @@ class Elector:
                 if decision.acquires and not self._limiter.admit(self.lease):
                     self._refused_until = now + self.candidate.timing.retry_seconds
                     return
-                self._note_before(decision, now)
+                self._prepare_write(decision, now)
             slot.is_write = isinstance(decision, Write)
             problem = await self._request(decision)
             slot.has_failed = bool(problem)
         self._log_problem(problem)
 
-    def _note_before(self, decision: Write, now: float) -> None:
+    def _prepare_write(self, decision: Write, now: float) -> None:
         """Record why the Lease is written, and update the cleanup action. Call this before sending the request."""
         if decision.acquires:
             self._cause.note_acquisition(now)
@@ -280,10 +286,10 @@ class Elector:
                 candidate.apply_read(None, self._clock.now())
         except ApiError as error:
             problem = self._client.explain(error)
-            asked = error.retry_after_seconds if isinstance(error, TooManyRequests) else None
+            retry_after = error.retry_after_seconds if isinstance(error, TooManyRequests) else None
             is_certain = isinstance(error, Refused) and error.status < 500
             candidate.apply_failure(
-                self._clock.now(), self._draw_jitter(), is_uncertain=not is_certain, at_least_seconds=asked or 0.0
+                self._clock.now(), self._draw_jitter(), is_uncertain=not is_certain, at_least_seconds=retry_after or 0.0
             )
         else:
             if isinstance(decision, Read):
@@ -293,26 +299,27 @@ class Elector:
         return problem
 
     def _delay_seconds(self) -> float:
-        """Return how long this node lets others go first."""
+        """Return how long this node waits before it takes a free Lease, so that better candidates go first."""
         seen = self.candidate.seen
         if seen is None or not self._candidacies:
             return 0.0
         is_successor = self._transfer.is_successor(seen)
         if is_successor:
             return 0.0
-        if seen.since != self._drawn_for:
-            self._drawn_for = seen.since
+        if seen.since != self._spread_drawn_for:
+            self._spread_drawn_for = seen.since
             self._spread_seconds = self._rng.uniform(0, SPREAD_SECONDS)
-        others = self.candidate.timing.retry_seconds if is_successor is False else 0.0
-        return self._spread_seconds + self._others_first_seconds + others
+        # False means that the Lease is being moved to another node, which needs time to take it. None means no move.
+        successor_seconds = self.candidate.timing.retry_seconds if is_successor is False else 0.0
+        return self._spread_seconds + self._head_start_seconds + successor_seconds
 
     @property
-    def _others_first_seconds(self) -> float:
+    def _head_start_seconds(self) -> float:
         """The head start of nodes that are fitter, or preferred."""
         fitness = self._candidacies.fitness
-        rank = min(self._candidacies.rank, FURTHEST_RANK)
+        preferred_nodes = min(self._candidacies.preferred_nodes, MAX_PREFERRED_NODES)
         unfit = UNFIT_SECONDS if fitness <= 0 else LESS_FIT_SECONDS * (100 - fitness) / 100
-        return unfit + rank * PREFERENCE_SECONDS
+        return unfit + preferred_nodes * PREFERENCE_SECONDS
 
     def _draw_jitter(self) -> float:
         return self._rng.uniform(0.5, 1.0)

@@ -1,9 +1,9 @@
 """Releases the Leases of a holder that has died. The keeper (the parent process) runs this as a cleanup action.
 
-The module imports only the standard library and the keeper. The keeper sends the goodbye only after it has removed the
-addresses. Each request is a JSON Patch (RFC 6902) that first tests the holder and `leaseTransitions`, so even a late
-request cannot release another holder's Lease. Without permission to patch, the action reads the Lease, applies the
-patch itself, and updates that version.
+The module imports only the standard library and the keeper. The keeper sends the requests only after it has removed the
+virtual IPs, because another node takes them as soon as the Lease is released. Each request is a JSON Patch (RFC 6902)
+that first tests the holder and `leaseTransitions`, so even a late request cannot release another holder's Lease.
+Without permission to patch, the action reads the Lease, applies the patch itself, and updates that version.
 """
 
 from __future__ import annotations
@@ -17,21 +17,23 @@ import time
 from kubevip_keeper.memory import open_memory
 from kubevip_keeper.tls import make_tls_context
 
-TYPE_CHECKING = False  # the module typing is not worth its memory here
+TYPE_CHECKING = False  # avoids importing `typing`, to save memory
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from typing import Any
 
+#: The name under which the keeper imports and calls `say`.
 FUNCTION = "kubevip_election_k8s._election.goodbye:say"
-ORDER = 120  # after the cleanups, which are below 100; other instances of the election follow
+#: The position among the keeper's cleanup actions. Actions below 100 clean up this node, and must run earlier.
+ORDER = 120
 
 #: The time limit of the whole action, which is less than the keeper allows. A Lease that was not released expires.
 SECONDS = 2.5
 
-#: The Lease is as wanted, or is no longer ours: there is nothing more to do.
+#: The HTTP statuses which mean that the Lease was released, or is no longer ours.
 _SETTLED = (200, 404, 409, 422)
 
-_LARGEST_ANSWER_BYTES = 64 * 1024
+_MAX_RESPONSE_BYTES = 64 * 1024
 
 
 def patch(identity: str, transitions: int) -> bytes:
@@ -48,9 +50,9 @@ def patch(identity: str, transitions: int) -> bytes:
 def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]], *, may_patch: bool = True) -> bytes:
     """Return the payload of the cleanup action, which `say` reads.
 
-    :param access: `host`, `port`, `prefix` (of paths), `name` (that the certificate has to bear, without one it is
-        plain HTTP), `ca`, `certificate` and `key` (PEM), `token_file` or `authorization` (the header's value),
-        `headers` (pairs, for impersonation), `is_unverified`. All may be absent but the first two.
+    :param access: `host`, `port`, `prefix` (of paths), `name` (the TLS server name; without it the request is plain
+        HTTP), `ca`, `certificate` and `key` (PEM), `token_file` or `authorization` (the header's value), `headers`
+        (pairs, for impersonation), `is_unverified`. Only `host` and `port` are required.
     :param patches: the path of each Lease, and its patch.
     """
     listed = [[path, body.decode()] for path, body in patches]
@@ -62,7 +64,7 @@ def say(payload: bytes) -> Iterator[None]:
 
     Connects and runs the TLS handshake before it yields; sends the requests after that.
 
-    :raises OSError: when a Lease was not released and still may bear our identity.
+    :raises OSError: when a Lease was not released and may still name this node as its holder.
     """
     action = json.loads(payload)
     access = action["access"]
@@ -88,7 +90,8 @@ def _update(
 ) -> int:
     """Carry out the steps of a patch by GET and PUT; return the status that the patch would have got."""
     connection.sendall(_request(access, "GET", path, b""))
-    if (status := responses.next_status()) != 200:
+    status = responses.next_status()
+    if status != 200:
         return status
     try:
         lease = json.loads(responses.body)
@@ -120,7 +123,7 @@ def _context(access: Mapping[str, str]) -> ssl.SSLContext:
     context = make_tls_context(ca_text=access.get("ca"), verify=not access.get("is_unverified"))
     if access.get("certificate"):
         with _MemoryFile(access["certificate"]) as certificate, _MemoryFile(access["key"]) as key:
-            context.load_cert_chain(certificate, key, password="")  # never prompt for one
+            context.load_cert_chain(certificate, key, password="")  # never prompt for a passphrase
     return context
 
 
@@ -157,7 +160,7 @@ def _request(access: Mapping[str, Any], method: str, path: str, body: bytes) -> 
 
 
 def _join_chunks(data: bytes) -> bytes:
-    """Return the body of a whole chunked answer (RFC 9112 7.1); as much of it as is well-formed."""
+    """Decode a complete chunked body (RFC 9112 7.1), up to the first malformed chunk."""
     body = b""
     while True:
         line, _, data = data.partition(b"\r\n")
@@ -185,12 +188,14 @@ class _ResponseReader:
         """
         while b"\r\n\r\n" not in self._data:
             self._read()
-        head, _, self._data = self._data.partition(b"\r\n\r\n")
-        first, *fields = head.decode("latin-1").split("\r\n")
-        words = first.split(" ", 2)
+        header_block, _, self._data = self._data.partition(b"\r\n\r\n")
+        status_line, *header_lines = header_block.decode("latin-1").split("\r\n")
+        words = status_line.split(" ", 2)
         if len(words) < 2 or not words[0].startswith("HTTP/1.") or not words[1].isdecimal():
             raise OSError("the server does not speak HTTP")
-        headers = {name.strip().lower(): value.strip() for name, _, value in (field.partition(":") for field in fields)}
+        headers = {
+            name.strip().lower(): value.strip() for name, _, value in (field.partition(":") for field in header_lines)
+        }
         if "chunked" in headers.get("transfer-encoding", "").lower():
             while not self._data.endswith(b"0\r\n\r\n"):  # one answer at a time: nothing follows it
                 self._read()
@@ -215,5 +220,5 @@ class _ResponseReader:
         self._data += data
         if not data:
             raise OSError("the connection was closed")
-        if len(self._data) > _LARGEST_ANSWER_BYTES:
+        if len(self._data) > _MAX_RESPONSE_BYTES:
             raise OSError("the answer is too long")

@@ -1,4 +1,9 @@
-"""The groups that share a Lease: reports the holder to each of them, and combines their fitness and placement."""
+"""Connects one Kubernetes Lease to the groups of virtual IPs that share it.
+
+kubevip's core passes a `Candidacy` for each group. It has a callback for the election's result, the node's fitness for
+the group (a health score from 0 to 100), and the placement (the list of preferred nodes). This module reports the
+Lease's holder to each group, and combines the groups' fitness and placement, because a Lease has only one holder.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +32,12 @@ class Clock(BootClock):
 
 @define(eq=False)
 class GroupReport:
-    """One group's candidacy; `term` while it leads. `until` and `leader` are those of the last report."""
+    """What was last reported to one group, so that only changes are reported."""
 
     candidacy: Candidacy
-    term: int | None = None
-    until: float = -math.inf
-    leader: str | None = None
+    term: int | None = None  # a number that grows each time this node becomes the holder; None while it is not
+    until: float = -math.inf  # the reported end of this node's lease
+    leader: str | None = None  # the other node that was reported as the holder
 
 
 class Candidacies:
@@ -81,9 +86,9 @@ class Candidacies:
         return max((report.term for report in self._candidacies if report.term is not None), default=None)
 
     @property
-    def rank(self) -> int:
+    def preferred_nodes(self) -> int:
         """How many nodes are preferred over this node, in the group that ranks this node best."""
-        return min((_rank(self._node, placement) for placement in self._placements()), default=0)
+        return min((_preference(self._node, placement) for placement in self._placements()), default=0)
 
     def fail_back_seconds(self, holder: str | None) -> float | None:
         """Return how long this node waits before it takes the Lease from `holder`. None means never.
@@ -91,15 +96,15 @@ class Candidacies:
         Groups that share a Lease have one holder. The Lease fails back if some group prefers this node and no group
         prefers `holder`.
         """
-        spans: list[float] = []
+        delays: list[float] = []
         for placement in self._placements():
-            mine = _rank(self._node, placement)
-            theirs = _rank(holder or "", placement)
+            mine = _preference(self._node, placement)
+            theirs = _preference(holder or "", placement)
             if mine > theirs:
                 return None
             if mine < theirs and placement.fail_back_seconds is not None:
-                spans.append(placement.fail_back_seconds)
-        return max(spans, default=None)
+                delays.append(placement.fail_back_seconds)
+        return max(delays, default=None)
 
     def report_all(self, now: float, cause: Cause | None) -> None:
         """Report the holder to every group for which it has changed."""
@@ -107,9 +112,10 @@ class Candidacies:
             self._report_one(report, now, cause)
 
     async def withdraw(self, until: float) -> None:
-        """Report that this node leads no more; return when all addresses are withdrawn.
+        """Report that this node no longer holds the Lease, and wait until all addresses are withdrawn.
 
-        :param until: before then no other node can hold; a reading of `anyio.current_time()`.
+        :param until: no other node can hold the Lease before this time, which is on the clock of
+            `anyio.current_time()`.
         """
         for report in tuple(self._candidacies):
             report.term = None
@@ -131,7 +137,7 @@ class Candidacies:
                 group = report.candidacy.group
                 report.term = max(self._last_terms.get(group, 0), self._candidate.transitions) + 1
                 self._last_terms[group] = report.term
-            elif abs(until - report.until) < SLEEP_SECONDS:  # more: the machine slept, so report the end again
+            elif abs(until - report.until) < SLEEP_SECONDS:  # a larger change means a renewal or a suspend
                 return
             report.until = until
             rank = self._candidate.transitions + 1
@@ -146,5 +152,6 @@ class Candidacies:
             report.candidacy.report(Following(leader=leader))
 
 
-def _rank(node: str, placement: Placement) -> int:
+def _preference(node: str, placement: Placement) -> int:
+    """Return the position of `node` in the list of preferred nodes. Unlisted nodes come last."""
     return placement.prefer.index(node) if node in placement.prefer else len(placement.prefer)

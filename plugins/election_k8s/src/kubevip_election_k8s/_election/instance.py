@@ -1,4 +1,9 @@
-"""Opens the election: connects it to the API, and puts the parts together."""
+"""Starts and stops the election by Kubernetes Lease.
+
+The plugin's entry point calls `open_instance`, which connects to the API server and runs the election. Tests call
+`open_election` with an API and a clock of their own. Beside the election runs its cleanup action, which tells kubevip's
+parent process how to release the Leases after a crash.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ from kubevip_k8s import Api, SupportsCredentials, open_api, open_control_plane_a
 
 @asynccontextmanager
 async def open_instance(config: LeaseConfig, host: Host) -> AsyncGenerator[LeaseElection]:
-    """Run the election while the body runs. It sends the API no request before the first candidacy."""
+    """Run the election while the body runs. It sends no request until this node competes for a virtual IP."""
     async with open_configured_api(config) as api:
 
         def access() -> Mapping[str, object] | None:

@@ -1,7 +1,10 @@
-"""Campaigns for a group that needs several Leases, because Services with a Lease each share its address.
+"""Competes for a group of virtual IPs that needs several Kubernetes Leases.
 
-All nodes take the Leases in the same order, and compete for a Lease only while they hold the previous Lease. So two
-nodes cannot deadlock.
+That happens when each Service has its own Lease, and several Services share an address. All nodes take the Leases in
+the same order, and compete for a Lease only while they hold the previous Lease. So two nodes cannot deadlock.
+
+A `Candidacy` is the core's request to compete for the group. Its `report` callback gets `Leading` while this node holds
+every Lease, and `Following` otherwise.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ Campaign = Callable[[LeaseName, Candidacy], Awaitable[None]]
 
 
 async def campaign_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, campaign_for: Campaign) -> None:
-    """Compete until cancelled. The group leads while this node holds every Lease.
+    """Compete until cancelled. This node holds the group while it holds every Lease.
 
     :param campaign_for: competes for one Lease until cancelled. Its terms never repeat for a group.
     """
@@ -29,12 +32,12 @@ async def campaign_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, ca
     reported: list[Leading | Following] = [Following() for _ in leases]
     leading = [Latest(False) for _ in leases]
 
-    def report(position: int, now: Leading | Following) -> None:
-        reported[position] = now
-        if isinstance(now, Following):
+    def report(position: int, leadership: Leading | Following) -> None:
+        reported[position] = leadership
+        if isinstance(leadership, Following):
             reported[position + 1 :] = [Following()] * (len(leases) - position - 1)
-        if leading[position].value != isinstance(now, Leading):
-            leading[position].set(isinstance(now, Leading))
+        if leading[position].value != isinstance(leadership, Leading):
+            leading[position].set(isinstance(leadership, Leading))
         candidacy.report(_combine(reported))
 
     async def campaign_at(position: int) -> None:
@@ -43,12 +46,12 @@ async def campaign_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, ca
     async def campaign_after_previous(position: int) -> None:
         while True:
             await leading[position - 1].wait_until(bool)
-            async with create_task_group() as standing:
-                standing.start_soon(campaign_at, position)
+            async with create_task_group() as attempt:
+                attempt.start_soon(campaign_at, position)
                 await leading[position - 1].wait_until(lambda leads: not leads)
                 if candidacy.withdrawn is not None:  # the cancellation releases the Lease
                     await candidacy.withdrawn()
-                standing.cancel_scope.cancel()
+                attempt.cancel_scope.cancel()
             report(position, Following())
 
     async with create_task_group() as tg:

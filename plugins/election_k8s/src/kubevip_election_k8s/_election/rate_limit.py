@@ -31,7 +31,7 @@ BURST = 30
 GROWTH_PER_SECOND = 15.0
 
 #: While other requests wait, a failed request keeps its slot for this long, or until another request succeeds.
-REST_SECONDS = 0.4
+FAILURE_PAUSE_SECONDS = 0.4
 
 #: The average latency covers about this many responses.
 SAMPLES = 20
@@ -51,7 +51,7 @@ class RequestSlot:
 
 
 class RateLimiter:
-    """The limit that the electors of one process share.
+    """The limit that all Leases of one election share.
 
     :param retry_seconds: how often each Lease is renewed.
     """
@@ -59,15 +59,16 @@ class RateLimiter:
     def __init__(self, clock: Clock, retry_seconds: float) -> None:
         self._clock = clock
         self._retry_seconds = retry_seconds
-        self._free = MAX_AT_ONCE
-        self._waiting: list[tuple[float, int, Event]] = []  # a heap
-        self._numbers = count()
-        self._answered = Event()
+        self._free_slots = MAX_AT_ONCE
+        #: A heap of the waiting requests: deadline, number, wake-up event.
+        self._waiting: list[tuple[float, int, Event]] = []
+        self._numbers = count()  # orders requests with the same deadline
+        self._answered = Event()  # set and replaced after each successful request
         self.answer_seconds = 0.0  # how long the API takes to write a Lease, on average
         self.writes = Latencies()
         self._admitted: set[LeaseName] = set()
-        self._allowance = float(BURST)
-        self._allowed_at = clock.now()
+        self._tokens = float(BURST)  # a token bucket: acquiring a Lease takes one token
+        self._refilled_at = clock.now()
         self.refused = Latest(False)
         """Set when a Lease was refused because the limit is reached. The code that reports this resets it."""
 
@@ -85,11 +86,11 @@ class RateLimiter:
             self.refused.set(True)
             return False
         now = self._clock.now()
-        self._allowance = min(self._allowance + (now - self._allowed_at) * GROWTH_PER_SECOND, BURST)
-        self._allowed_at = now
-        if self._allowance < 1:
+        self._tokens = min(self._tokens + (now - self._refilled_at) * GROWTH_PER_SECOND, BURST)
+        self._refilled_at = now
+        if self._tokens < 1:
             return False
-        self._allowance -= 1
+        self._tokens -= 1
         self._admitted.add(lease)
         return True
 
@@ -103,13 +104,13 @@ class RateLimiter:
 
         :param due: when the response is needed. The request with the earliest time goes first.
         """
-        slot = RequestSlot(has_waited=not self._free)
+        slot = RequestSlot(has_waited=not self._free_slots)
         await self._acquire_slot(due)
         began = self._clock.now()
         try:
             yield slot
             took = self._clock.now() - began
-            # a read is answered from memory, and a refusal at once: neither says how fast Leases are renewed
+            # Reads and quick failures do not count, because they say nothing about how long a renewal takes.
             if slot.is_write and (not slot.has_failed or took > self.answer_seconds):
                 self.answer_seconds += (took - self.answer_seconds) / (SAMPLES if self.answer_seconds else 1)
                 self.writes.add(took)
@@ -117,23 +118,23 @@ class RateLimiter:
                 self._answered.set()
                 self._answered = Event()
             elif self._waiting:
-                with move_on_after(REST_SECONDS):
+                with move_on_after(FAILURE_PAUSE_SECONDS):
                     await self._answered.wait()
         finally:
             self._release_slot()
 
     async def _acquire_slot(self, due: float) -> None:
-        if self._free:
-            self._free -= 1
+        if self._free_slots:
+            self._free_slots -= 1
             return
         ready = Event()
-        mine = (due, next(self._numbers), ready)
-        heappush(self._waiting, mine)
+        entry = (due, next(self._numbers), ready)
+        heappush(self._waiting, entry)
         try:
             await ready.wait()
         except BaseException:
-            if mine in self._waiting:
-                self._waiting.remove(mine)
+            if entry in self._waiting:
+                self._waiting.remove(entry)
                 heapify(self._waiting)
             else:
                 self._release_slot()  # the request got its turn just as it was cancelled
@@ -145,4 +146,4 @@ class RateLimiter:
             _, _, ready = heappop(self._waiting)
             ready.set()
         else:
-            self._free += 1
+            self._free_slots += 1

@@ -1,9 +1,9 @@
-"""Watches Leases, so that an elector notices a release, a failover or a deletion at once.
+"""Watches Kubernetes Leases, so that an elector (the task that competes for a Lease) notices each change at once.
 
 The loop lists the Leases and then watches from the list's version. Safety does not depend on the watch: writes are
 compare-and-swap, so an elector notices a missed change with its next write. After an error the loop waits at most one
-retry period, because a follower without a watch takes over late. `Reflector` is not used, because it may wait for half
-a minute.
+retry period, because a follower without a watch takes over late. The client library's `Reflector` is not used, because
+it may wait for half a minute.
 
 Events arrive in order, so a Lease that neither the list nor an event has shown is absent until the watch breaks. A
 label selects the Leases that kubevip holds or has held. Other electors may hold a Lease without that label.
@@ -30,11 +30,11 @@ logger = logging.getLogger("kubevip.lease")
 
 FIRST_PAUSE_SECONDS = 0.05
 
-#: How long the server keeps a watch open; stretched by up to two, so that the nodes do not all reconnect together.
+#: How long the server keeps a watch open. A random factor from 1 to 2 keeps the nodes from reconnecting together.
 WATCH_SECONDS = 300.0
 
 
-#: Called for each Lease, with its name, itself, its version, and since when there was none before it.
+#: Called with a Lease's name, the Lease, its version, and the time since which it was missing before.
 OnLease = Callable[[str, JsonObject | None, str, float], None]
 
 
@@ -56,11 +56,11 @@ class LeaseWatch:
     ) -> None:
         """Store the arguments; nothing happens before `run`.
 
-        :param namespace: None: all.
+        :param namespace: the namespace to watch, or None for all namespaces.
         :param with_namespace: report each Lease as NAMESPACE/NAME.
         :param selector: the query's `fieldSelector` or `labelSelector`.
-        :param on_lease: called with the name, the Lease (None: deleted) and the version of each that was listed or
-            changed, and since when there was none before this one (infinite: not known), on `clock`.
+        :param on_lease: called for each listed or changed Lease. The Lease is None if it was deleted. The last argument
+            is a time on `clock`, or infinity if the Lease is not known to have been missing.
         :param on_list: called after a list, with the names of all Leases there are, and the list's version.
         """
         self.problem = ""
@@ -73,11 +73,11 @@ class LeaseWatch:
         self._clock = clock
         self._rng = rng
         self._with_namespace = with_namespace
-        self._listed_at = math.inf
-        self._gone_at: dict[str, float] = {}  # since then; infinite: it is there
+        self._listed_at = math.inf  # the time of the last list; infinity while the watch is broken
+        self._gone_at: dict[str, float] = {}  # when each Lease was deleted; infinity if it exists
 
     def absent_since(self, name: str) -> float:
-        """Return since when there has been no Lease of that name, as far as is known; infinite: there may be one."""
+        """Return since when the Lease `name` is known to be missing, or infinity if it may exist."""
         return self._gone_at.get(name, self._listed_at)
 
     async def run(self) -> None:
@@ -94,13 +94,15 @@ class LeaseWatch:
             await sleep(backoff.next(self._rng.random()))
 
     async def _list(self) -> str:
+        """Report all existing Leases, and return the resource version to watch from."""
         listing = await self._api.request(
             "GET", self._path, query=self._selector, timeout_seconds=self._timing.renew_seconds
         )
         version = version_of(listing)
         found = set[str]()
         for lease in objects(listing, "items"):
-            if name := self._key_of(lease):
+            name = self._key_of(lease)
+            if name:
                 found.add(name)
                 self._gone_at[name] = math.inf
                 self._on_lease(name, lease, version_of(lease), math.inf)

@@ -1,1 +1,1 @@
-"""Decides the next request for a Lease; no input or output."""
+"""The rules of the Lease election, without I/O: they decide the next request for a Kubernetes Lease."""

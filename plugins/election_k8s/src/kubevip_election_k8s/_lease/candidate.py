@@ -1,5 +1,9 @@
 """Decides the next request of one candidate for a Lease. It does no I/O, reads no clock, and uses no randomness.
 
+A candidate is this process in the leader election on one Kubernetes Lease. The caller asks `decide` for the next step,
+executes it, and passes the outcome to one of the `apply_` methods. The record is the part of the Lease that names the
+holder, the duration and the time of the last renewal.
+
 These rules make sure that two candidates never hold the Lease at the same time:
 
 1. Each write is a compare-and-swap: it carries the resourceVersion that the decision was based on.
@@ -38,13 +42,13 @@ from kubevip_election_k8s._lease.timing import Timing
 from kubevip_k8s.fields import objects
 from kubevip_k8s.leases import LEFT_SECONDS, RAFT_HOLDER
 
-#: A pause after refusals that come at once, doubled up to the retry period.
+#: The first pause after a failed request. It doubles with each further failure, up to half the retry period.
 FIRST_PAUSE_SECONDS = 0.02
 
 
 @frozen(kw_only=True)
 class Wait:
-    """Do nothing until then, unless the Lease changes."""
+    """Do nothing before the time `until`, unless the Lease changes."""
 
     until: float
 
@@ -75,13 +79,17 @@ class Write:
 Decision = Wait | Read | Write
 
 
-def _may_be_left(record: Record, lease: Mapping[str, object] | None) -> bool:
+def _may_be_left_by_raft(record: Record, lease: Mapping[str, object] | None) -> bool:
+    """Return whether an earlier release that elects by raft may have left this Lease behind (rule 5)."""
     is_long = record.holder == RAFT_HOLDER and (record.duration_seconds or 0) > LEFT_SECONDS
     return is_long and not objects(lease, "metadata", "ownerReferences")
 
 
 class Candidate:
-    """The state of the candidate `identity`. Times are readings of one clock, given by the caller."""
+    """One process's view of a Lease, and its decisions. `identity` is the holderIdentity that it writes.
+
+    The caller passes in all times, from one clock.
+    """
 
     def __init__(self, identity: str, timing: Timing, absent_since: float = math.inf) -> None:
         """Start without any knowledge of the Lease.
@@ -92,27 +100,27 @@ class Candidate:
         self.identity = identity
         self.timing = timing
         self._absent_since = absent_since
-        self.seen: Observation | None = None
+        self.seen: Observation | None = None  # the Lease as last seen; None before the first read
         #: This candidate holds until this time. Other candidates may take over `lease_seconds - renew_seconds` later.
         self.valid_until = -math.inf
-        self._renewed_at = -math.inf
+        self._renewed_at = -math.inf  # when the last successful write was sent
         #: A renewal that was sent before this time does not make us the holder, because the previous holder may be
         #: active.
         self._holds_from = -math.inf
-        self._paused_until = -math.inf
-        self._refusals = 0
-        self._must_read = True
-        self._may_hold = False
+        self._paused_until = -math.inf  # send no request before this time
+        self._failures = 0  # failed requests since the last successful write
+        self._must_read = True  # whether `seen` may be out of date
+        self._may_hold = False  # whether a write with an unknown outcome may have been applied (rule 4)
         self._has_written = False
 
     @property
     def is_ours(self) -> bool:
-        """Whether the Lease bears our identity, as last seen."""
+        """Whether the Lease names this candidate as its holder, as last seen."""
         return self.seen is not None and self.seen.holder == self.identity
 
     @property
     def may_be_ours(self) -> bool:
-        """Whether the Lease bears our identity, or the outcome of a write is unknown."""
+        """Whether the Lease names this candidate as its holder, or the outcome of a write is unknown."""
         return self.is_ours or self._may_hold
 
     @property
@@ -122,7 +130,7 @@ class Candidate:
 
     @property
     def shown_holder(self) -> str | None:
-        """The holder of the Lease, for people."""
+        """The holder of the Lease, as logs and the status show it."""
         return shown_holder(self.seen.record) if self.seen is not None else None
 
     @property
@@ -150,14 +158,16 @@ class Candidate:
             self._observe(lease, version, now)
         if lease is None or not self.is_ours or self.seen is None or self.seen.record is None:
             return
+
+        # Any previous holder has stopped one duration after the Lease went missing (rule 3).
         known_from = absent_since + self.timing.lease_seconds
         is_ours_still = read_record(lease).acquire_time == self.seen.record.acquire_time  # perhaps renewed since
         if is_ours_still and known_from < self._holds_from:
             self._holds_from = known_from
-            self._hold()
+            self._extend_deadline()
 
     def apply_read(self, lease: Mapping[str, object] | None, now: float) -> None:
-        """Record the result of a `Read`; None also when a `Write` found no Lease."""
+        """Record the result of a `Read`. `lease` is None if a `Read` or a `Write` found no Lease."""
         self._must_read = False
         self._may_hold = False
         version = self.seen.version if self.seen is not None else ""
@@ -167,7 +177,7 @@ class Candidate:
         """Record the result of a `Write` that was sent at `sent_at`."""
         self._must_read = False
         self._may_hold = False
-        self._refusals = 0
+        self._failures = 0
         self._has_written = True
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
             self._must_read = True  # another writer changed it since, and the watch was faster than the answer
@@ -175,30 +185,30 @@ class Candidate:
             self._observe(lease, version_of(lease), now)
         if self.is_ours:
             self._renewed_at = sent_at
-            self._hold()
+            self._extend_deadline()
 
-    def apply_conflict(self, now: float, stretch: float) -> None:
+    def apply_conflict(self, now: float, jitter: float) -> None:
         """Record that another writer was faster.
 
         The next step is a read, which waits unless this is the first failure.
         """
         self._must_read = True
-        if self._refusals:
-            self._pause(now, stretch)
-        self._refusals += 1
+        if self._failures:
+            self._pause(now, jitter)
+        self._failures += 1
 
-    def apply_failure(self, now: float, stretch: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
-        """Record that a request failed, and pause. `stretch` (0.5 to 1) scales the pause.
+    def apply_failure(self, now: float, jitter: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
+        """Record that a request failed, and pause. `jitter` (0.5 to 1) scales the pause.
 
         :param is_uncertain: the server may have applied the request although it failed.
         :param at_least_seconds: the server's Retry-After. It is honoured for at most half the time until the deadline.
         """
         self._may_hold = self._may_hold or is_uncertain
-        self._pause(now, stretch)
+        self._pause(now, jitter)
         left = self.valid_until - now if self.holds(now) else self.timing.renew_seconds
         asked = min(at_least_seconds, left / 2)
         self._paused_until = max(self._paused_until, now + asked)
-        self._refusals += 1
+        self._failures += 1
 
     def apply_cancelled(self) -> None:
         """Note that a request was cut off: its outcome is unknown."""
@@ -231,7 +241,7 @@ class Candidate:
             if now < min(due, self._holds_from):
                 return Wait(until=min(due, self._holds_from))
             return self._renewal(seen, now, stamp, timeout)
-        if not self._has_written and _may_be_left(record, seen.lease):
+        if not self._has_written and _may_be_left_by_raft(record, seen.lease):
             shortened = evolve(record, duration_seconds=LEFT_SECONDS, acquire_time=stamp, renew_time=stamp)
             return Write(record=shortened, lease=seen.lease, acquires=False, holds=False, timeout_seconds=timeout)
         due = now if holds else seen.free_at + delay_seconds
@@ -299,11 +309,13 @@ class Candidate:
         is_held = now >= self._holds_from
         return Write(record=renewed, lease=seen.lease, acquires=False, holds=is_held, timeout_seconds=timeout_seconds)
 
-    def _hold(self) -> None:
+    def _extend_deadline(self) -> None:
+        """Extend `valid_until` from the last renewal, unless a previous holder may still have been active then."""
         if self._renewed_at >= self._holds_from:
             self.valid_until = max(self.valid_until, self._renewed_at + self.timing.renew_seconds)
 
     def _observe(self, lease: Mapping[str, object] | None, version: str, now: float) -> None:
+        """Update `seen`, and handle a change of the holder (rule 3)."""
         before = self.seen
         timing = self.timing
         known_from = max(self._absent_since + timing.lease_seconds - now, 0.0)
@@ -323,12 +335,13 @@ class Candidate:
         if self.is_ours and (before is None or before.holder != self.identity):
             # A Lease that was created here has no transitions, even if an older one was seen before.
             self._renewed_at = -math.inf
-            is_claimed = self.transitions == 0 or before is None or before.is_vacant
-            self._holds_from = now + timing.lease_seconds if is_claimed and not self.holds(now) else -math.inf
+            was_vacant = self.transitions == 0 or before is None or before.is_vacant
+            self._holds_from = now + timing.lease_seconds if was_vacant and not self.holds(now) else -math.inf
 
-    def _pause(self, now: float, stretch: float) -> None:
-        longest = self.timing.retry_seconds / 2
-        if self.holds(now):  # an API that is back just before the deadline has to be asked before it
-            longest = min(longest, max(self.timing.pause_seconds(self.valid_until - now), FIRST_PAUSE_SECONDS))
-        pause = min(FIRST_PAUSE_SECONDS * 2 ** min(self._refusals, 16), longest)
-        self._paused_until = now + pause * stretch
+    def _pause(self, now: float, jitter: float) -> None:
+        """Back off after a failed request."""
+        max_pause = self.timing.retry_seconds / 2
+        if self.holds(now):  # retry before the deadline, in case the API server recovers just in time
+            max_pause = min(max_pause, max(self.timing.pause_seconds(self.valid_until - now), FIRST_PAUSE_SECONDS))
+        pause = min(FIRST_PAUSE_SECONDS * 2 ** min(self._failures, 16), max_pause)
+        self._paused_until = now + pause * jitter

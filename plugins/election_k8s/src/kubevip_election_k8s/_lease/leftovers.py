@@ -1,8 +1,9 @@
-"""Finds the Leases of groups that no longer exist, so that they can be deleted. No I/O.
+"""Finds the Kubernetes Leases of removed groups of virtual IPs, so that the election can delete them. No I/O.
 
-With `scope: service`, each removed group leaves a Lease behind. A held Lease is renewed every few seconds, and a
-candidate takes a free Lease within seconds. So a Lease that has not changed for a long time has no group. The deletion
-applies only to the version that was seen. If the group returns, its candidates create a new Lease.
+With `scope: service` each group has its own Lease, which stays behind when the group is removed. A held Lease is
+renewed every few seconds, and a candidate takes a free Lease within seconds. So a Lease that has not changed for a long
+time has no group. The deletion applies only to the version that was seen. If the group returns, its candidates create a
+new Lease.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from attrs import frozen
 from kubevip_election_k8s._lease.record import version_of
 from kubevip_k8s.fields import text
 
-#: Far longer than any Lease lasts, or any API is slow.
+#: A Lease that has not changed for this long is unused. This is far longer than any Lease duration or API delay.
 FORGOTTEN_SECONDS = 600.0
 
 
 @frozen(kw_only=True)
 class Leftover:
-    """A Lease as it was when it was last changed, which was seen at `since`."""
+    """One version of a Lease. `since` is when this node first saw that version."""
 
     name: str
     uid: str
@@ -48,11 +49,11 @@ class Leftovers:
             self._seen[name] = Leftover(name=name, uid=uid, version=version_of(lease), since=now)
 
     def apply_list(self, names: Collection[str]) -> None:
-        """Record which Leases there are."""
+        """Forget the Leases that are missing from a full list of `names`."""
         self._seen = {name: seen for name, seen in self._seen.items() if name in names}
 
     def due(self, now: float, used: Collection[str]) -> Iterator[Leftover]:
-        """Yield the Leases that are to be deleted, but for the `used` ones."""
+        """Yield the Leases that should be deleted. `used` names the Leases that this node still competes for."""
         for seen in self._seen.values():
             if seen.name not in used and now - seen.since >= FORGOTTEN_SECONDS:
                 yield seen

@@ -50,7 +50,7 @@ class Record:
 
 
 def node_of(identity: str) -> str:
-    """Return the node of an identity: the text before the first underscore, which no name of a node has."""
+    """Return the node of a holder identity: the text before the first underscore. Node names have no underscore."""
     return identity.partition("_")[0]
 
 
@@ -122,7 +122,7 @@ class Observation:
 
     @property
     def is_vacant(self) -> bool:
-        """Whether the Lease is missing, or was emptied by hand.
+        """Whether the Lease is missing, or its holder was removed by hand.
 
         In both cases a holder may still be active, and the time of its last renewal is unknown.
         """
@@ -141,9 +141,10 @@ def observe(
 ) -> Observation:
     """Return the observation after `record` was seen at `now`.
 
-    :param version: the resource version of the Lease; a list's, when there is no Lease.
-    :param default_seconds: how long a holder holds whose record does not say.
-    :param vacant_seconds: how long a vacant Lease is left to its holder, who writes it again when it finds it so.
+    :param version: the resource version of the Lease; if there is no Lease, that of the list.
+    :param default_seconds: the duration to assume if the record has none.
+    :param vacant_seconds: how long to wait before writing a missing or emptied Lease, so that its holder can restore
+        it.
     """
     if before is not None and record == before.record:  # another version of the same record renews nothing
         return evolve(before, lease=lease, version=version)
@@ -159,19 +160,20 @@ def is_older(version: str, than: str) -> bool:
     return version.isdecimal() and than.isdecimal() and int(version) < int(than)
 
 
-#: As `LeaseElection` makes identities: node, underscore, incarnation, and ten random digits.
+#: The holder identities that kubevip writes: node, underscore, a counter of starts, and ten random hex digits.
 _OURS = re.compile(r"[^_]+_[0-9]+-[0-9a-f]{10}")
 
-#: Four times the duration of kube-vip's electors and of Kubernetes' own: too long for a failover.
+#: A longer Lease duration gets a warning, because a failover would take too long. This is four times the default of
+#: kube-vip and of Kubernetes' own components.
 LONG_SECONDS = 60
-_LONGEST_SHOWN = 80
+_MAX_SHOWN_LENGTH = 80
 
 
 def shown_holder(record: Record | None) -> str | None:
-    """Return the holder of a Lease, for people: the node of a kubevip, or the identity of another program."""
+    """Return the holder of a Lease for display: the node of a kubevip, or the identity of another program."""
     if record is None or not record.holder:
         return None
-    return f"{record.holder[:_LONGEST_SHOWN]} (foreign)" if record.is_foreign else record.holder_node
+    return f"{record.holder[:_MAX_SHOWN_LENGTH]} (foreign)" if record.is_foreign else record.holder_node
 
 
 def warning_about(lease: LeaseName, record: Record | None) -> str:
@@ -187,7 +189,7 @@ def warning_about(lease: LeaseName, record: Record | None) -> str:
     seconds = record.duration_seconds or 0
     if is_ours and seconds <= LONG_SECONDS:
         return ""
-    stranger = "" if is_ours else ", another program,"
-    spell = f" for {seconds} s after each renewal" if seconds > LONG_SECONDS else ""
-    held = f"{record.holder[:_LONGEST_SHOWN]!r}{stranger}{spell}".removesuffix(",")
+    foreign_note = "" if is_ours else ", another program,"
+    duration_note = f" for {seconds} s after each renewal" if seconds > LONG_SECONDS else ""
+    held = f"{record.holder[:_MAX_SHOWN_LENGTH]!r}{foreign_note}{duration_note}".removesuffix(",")
     return f"Lease {lease} is held by {held}. If it is gone for good, delete the Lease"

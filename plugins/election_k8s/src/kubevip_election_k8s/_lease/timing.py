@@ -1,4 +1,7 @@
-"""The three time spans of a Lease election, and their rules."""
+"""The three durations of a leader election on a Kubernetes Lease, and the timeouts that follow from them.
+
+They are client-go's LeaseDuration, RenewDeadline and RetryPeriod, and must satisfy the same conditions.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +62,10 @@ class Timing:
         return ATTEMPT_SHARE * remaining_seconds
 
     def pause_seconds(self, remaining_seconds: float) -> float:
-        """Return how long a holder pauses at most between attempts when the deadline is so far away."""
+        """Return the holder's longest pause between two attempts to renew, given the time until the deadline."""
         return (1 - ATTEMPT_SHARE) * remaining_seconds
 
     @property
     def acquire_seconds(self) -> float:
-        """How long an attempt to acquire may take: a tenure should not begin half over."""
+        """The timeout of an attempt to acquire the Lease. It leaves the new holder half its time to renew."""
         return self.renew_seconds / 2

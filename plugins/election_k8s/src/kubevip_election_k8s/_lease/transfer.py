@@ -1,8 +1,10 @@
 """Moves a Lease to a node that is ready for it, by means of annotations on the Lease. No I/O.
 
-Kubernetes has the field `preferredHolder` for this, but API servers drop it unless a feature gate is on. Electors that
-do not know these annotations leave them alone. Such an elector may still win, because any elector can take a released
-Lease.
+Kubernetes has the field `preferredHolder` for this, but API servers drop it unless a feature gate is on. Other programs
+that compete for the Lease leave the annotations alone. Such a program may still win, because any candidate can take a
+released Lease.
+
+Fitness is a node's health score from 0 to 100. A move has four steps:
 
 1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next holder.
    An unfit holder instead writes the minimum fitness that the next holder needs.
@@ -26,13 +28,14 @@ from kubevip_election_k8s._lease.candidate import Candidate, Decision, Wait, Wri
 from kubevip_election_k8s._lease.record import Observation, annotations_of, node_of
 from kubevip_k8s.fields import text
 
+#: The annotations: the node that should get the Lease, and the identity of the candidate that is ready to take it.
 TO = "kubevip.io/move-to"
 SUCCESSOR = "kubevip.io/heir"
 
 #: The holder removes a request after this time if the named node has not responded.
 MOVE_SECONDS = 5.0
 
-NOTHING: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
+REMOVE_REQUEST: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
 #: The minimum fitness of a successor, and the fitness of a node that can serve a whole group. A holder below
 #: `WHOLE_FITNESS` asks for a fitter successor.
@@ -44,7 +47,7 @@ UNFIT_MOVE_SECONDS = 10.0
 
 #: The minimum pause before a vanished annotation is written again, because another program may be removing it. No usual
 #: retry period is a multiple of this value, so a write does not collide with one renewal after another.
-AGAIN_SECONDS = 0.3
+REWRITE_SECONDS = 0.3
 
 #: A request that is open to any node has "*" and the minimum fitness instead of a node's name.
 _ANYBODY = re.compile(r"\*([0-9]{1,3})", re.ASCII)
@@ -72,9 +75,9 @@ class MoveRequest:
     @property
     def is_ready(self) -> bool:
         """Whether a node that matches the request has responded."""
-        return (
-            bool(self.successor) if self.fitness is not None else bool(self.to) and node_of(self.successor) == self.to
-        )
+        if self.fitness is not None:
+            return bool(self.successor)
+        return bool(self.to) and node_of(self.successor) == self.to
 
 
 def read_move_request(seen: Observation | None) -> MoveRequest:
@@ -87,7 +90,10 @@ def read_move_request(seen: Observation | None) -> MoveRequest:
 
 
 class Transfer:
-    """One candidate's part in a transfer. `to` is the node that it was asked to move the Lease to, "" for none."""
+    """Decides one candidate's steps in moving a Lease, as its holder or as a possible successor.
+
+    `to` is the node to which an operator has asked this node to move the Lease, or "".
+    """
 
     def __init__(self, identity: str, node: str) -> None:
         self.to = ""
@@ -95,10 +101,11 @@ class Transfer:
         self._identity = identity
         self._node = node
         self._request_seen = MoveRequest()
-        self._since = -math.inf
-        self._wanted_since = math.inf
-        self._came_at = self._asked_at = -math.inf
-        self._again_at = math.inf
+        self._request_seen_at = -math.inf
+        self._wanted_since = math.inf  # since when this node, being preferred, could take the Lease back
+        #: When the Lease last named this candidate as the successor.
+        self._was_successor_at = self._written_at = -math.inf
+        self._retry_at = math.inf  # when a postponed write of the annotations is due
 
     def is_due(self, seen: Observation | None) -> bool:
         """Return whether this candidate, which holds the Lease, is to withdraw and release it."""
@@ -106,7 +113,7 @@ class Transfer:
         return request.is_ready and self._node not in (request.to, node_of(request.successor))
 
     def is_successor(self, seen: Observation | None) -> bool | None:
-        """Return whether a Lease that is free is meant for this candidate, None when it is meant for nobody."""
+        """Return whether the Lease is being moved to this candidate, or None if it is not being moved."""
         request = read_move_request(seen)
         return request.successor == self._identity if request.is_ready else None
 
@@ -124,8 +131,8 @@ class Transfer:
         """Return the next step of `candidate` at `now`, annotations included.
 
         :param fitness: how fit this node is, 0 to 100.
-        :param fail_back_seconds: how long this node has to be there before it takes the Lease from a node that is
-            preferred less than itself; None: it does not, or the holder is no such node.
+        :param fail_back_seconds: how long this node must be ready before it takes the Lease from a less preferred
+            holder. None if failback is off, or if the holder is not less preferred.
         :param first_seconds: the head start of other nodes when the request is open to all.
         :param delay_seconds: as in `Candidate.decide`.
         """
@@ -134,7 +141,7 @@ class Transfer:
             return annotating
         decision = candidate.decide(now, delay_seconds, stamp)
         if isinstance(decision, Write) and decision.acquires and read_move_request(candidate.seen) != MoveRequest():
-            return evolve(decision, annotations=NOTHING)
+            return evolve(decision, annotations=REMOVE_REQUEST)
         if isinstance(decision, Wait) and (due := self.due(fail_back_seconds)) > now:
             return Wait(until=min(decision.until, due))
         return decision
@@ -142,19 +149,19 @@ class Transfer:
     def _find_changes(
         self, seen: Observation | None, now: float, fitness: int, fail_back_seconds: float | None, first_seconds: float
     ) -> Mapping[str, str | None]:
-        """Return the annotations to write now, None for one to remove; empty for nothing."""
-        self._again_at = math.inf
+        """Return the annotations to write now, if any. The value None removes an annotation."""
+        self._retry_at = math.inf
         if seen is None or not seen.holder:
             return {}
         request = read_move_request(seen)
         if request != self._request_seen:
             self._request_seen = request
-            self._since = now
+            self._request_seen_at = now
         if seen.holder == self._identity:
             self._wanted_since = math.inf
-            change = self._change_of_holder(request, now, fitness)
+            change = self._changes_as_holder(request, now, fitness)
         else:
-            change = self._change_of_successor(
+            change = self._changes_as_follower(
                 request, node_of(seen.holder), now, fitness, fail_back_seconds, first_seconds
             )
         if not change and self.to and request.to != self.to and self.to != node_of(seen.holder):
@@ -163,28 +170,29 @@ class Transfer:
 
     def due(self, fail_back_seconds: float | None) -> float:
         """Return when to decide again even if the Lease does not change."""
-        given_up_at = (
-            self._since + MOVE_SECONDS if self._request_seen.to and self._request_seen.fitness is None else math.inf
-        )
+        names_a_node = self._request_seen.to and self._request_seen.fitness is None
+        given_up_at = self._request_seen_at + MOVE_SECONDS if names_a_node else math.inf
         wanted = self._wanted_since + (fail_back_seconds if fail_back_seconds is not None else math.inf)
-        return min(given_up_at, wanted, self._again_at)
+        return min(given_up_at, wanted, self._retry_at)
 
-    def _change_of_holder(self, request: MoveRequest, now: float, fitness: int) -> Mapping[str, str | None]:
+    def _changes_as_holder(self, request: MoveRequest, now: float, fitness: int) -> Mapping[str, str | None]:
+        """Ask for a fitter successor while this node is unfit, and remove requests that are obsolete."""
         needed = max(fitness + 1, SOME_FITNESS) if fitness < WHOLE_FITNESS else None
         if request.fitness is None and request.to:
-            is_over = request.to == self._node or (not request.is_ready and now - self._since >= MOVE_SECONDS)
-            return NOTHING if is_over and request.to != self.to else {}
+            is_over = request.to == self._node or (not request.is_ready and now - self._request_seen_at >= MOVE_SECONDS)
+            return REMOVE_REQUEST if is_over and request.to != self.to else {}
         if request.fitness == needed or (needed is None and not request.to):
             return {}
         if needed is None:
-            return NOTHING
-        if now < (due := max(self._came_at + UNFIT_MOVE_SECONDS, self._asked_at + AGAIN_SECONDS)):
-            self._again_at = due
+            return REMOVE_REQUEST
+        due = max(self._was_successor_at + UNFIT_MOVE_SECONDS, self._written_at + REWRITE_SECONDS)
+        if now < due:
+            self._retry_at = due
             return {}
-        self._asked_at = now
+        self._written_at = now  # when this node last made or answered a request that is open to any node
         return {TO: _DRAINED if self.is_drained and needed == SOME_FITNESS else f"*{needed}", SUCCESSOR: None}
 
-    def _change_of_successor(
+    def _changes_as_follower(
         self,
         request: MoveRequest,
         holder: str,
@@ -193,8 +201,9 @@ class Transfer:
         fail_back_seconds: float | None,
         first_seconds: float,
     ) -> Mapping[str, str | None]:
+        """Ask for the Lease if a failback is due, or respond to a request that this node matches."""
         if request.successor == self._identity:
-            self._came_at = now
+            self._was_successor_at = now
         is_fit = fitness > 0
         # A holder that asks for no fitter node can serve everything. A less fit node would have to give the Lease back.
         is_as_fit = fitness >= (WHOLE_FITNESS if request.fitness is None else max(request.fitness - 1, SOME_FITNESS))
@@ -215,8 +224,9 @@ class Transfer:
             or holder == self._node
         ):
             return {}
-        if now < (due := max(self._since + first_seconds, self._asked_at + AGAIN_SECONDS)):
-            self._again_at = due
+        due = max(self._request_seen_at + first_seconds, self._written_at + REWRITE_SECONDS)
+        if now < due:
+            self._retry_at = due
             return {}
-        self._asked_at = now
+        self._written_at = now
         return {SUCCESSOR: self._identity}

@@ -1,4 +1,8 @@
-"""The queue ("line") of a group's candidates, oldest first. The first candidate holds the group."""
+"""The queue of the nodes that are candidates for a group of virtual IPs. The first candidate holds the group.
+
+Each candidate has one key in etcd, and the queue is the local copy of those keys, oldest first. A key's value gives the
+node's name and its fitness: a score from 0 to 100 for how much of the group the node could serve.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from kubevip_election_etcd._client.values import KeyValue
 from kubevip_election_etcd._election.keys import DRAINED_SUFFIX, read_value
 
 #: A node with a lower fitness can serve only part of a group; see `kubevip.abc.SupportsFitness`.
-_HOLDS_ALL = 50
+_FULL_COVERAGE = 50
 
 
 @frozen(kw_only=True)
@@ -31,12 +35,12 @@ class Candidate:
         return cls(key=found.key, node=node, fitness=fitness, created=found.created, is_drained=is_drained)
 
     @property
-    def grade(self) -> int:
+    def coverage(self) -> int:
         """How much of the group the candidate can serve, from 0 (nothing) to 50 (everything)."""
-        return min(self.fitness, _HOLDS_ALL)
+        return min(self.fitness, _FULL_COVERAGE)
 
 
-class Line:
+class CandidateQueue:
     """The queue of a group's candidates, ordered by create revision.
 
     A new key has a higher revision than all existing keys, so candidates never overtake each other. The first candidate
@@ -65,5 +69,5 @@ class Line:
 
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:
         """Return the candidates that are queued behind `candidate`, in order."""
-        everybody = tuple(self)
-        return everybody[everybody.index(candidate) + 1 :]
+        candidates = tuple(self)
+        return candidates[candidates.index(candidate) + 1 :]
