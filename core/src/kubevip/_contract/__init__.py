@@ -1,1 +1,1 @@
-"""Values that core and plugins hand each other; `kubevip` exports them."""
+"""The values that the core and plugins pass to each other. The package `kubevip` exports them."""

@@ -1,4 +1,8 @@
-"""How a load balancer checks its backends."""
+"""The `healthCheck` section of a load balancer, which says how to check its backends.
+
+The core converts the user's YAML into these classes, validates it, and passes it to the proxy plugin, which runs the
+checks. The docstrings of the fields are also the text of the configuration reference.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,8 @@ class CheckStep:
         return _bytes_of(self.expect, self.expect_hex)
 
     def __attrs_post_init__(self) -> None:
-        if problems := [*_step_problems(self)]:
+        problems = [*_step_problems(self)]
+        if problems:
             raise ValueError("; ".join(problems))
         if not (self.sent_bytes or self.expected_bytes or self.expect_pattern):
             raise ValueError("a step needs something to send or to expect")
@@ -179,7 +184,8 @@ class BackendCheck:
             problems.append(f"expected a host like shop.example.org, got {self.host[:80]!r}")
         if not self.path.startswith("/") or not self.path.isascii() or not self.path.isprintable() or " " in self.path:
             problems.append(f"expected a path like /healthz, got {self.path[:80]!r}")
-        if not 200 <= self.statuses[0] <= self.statuses[1] <= 599:
+        min_status, max_status = self.statuses
+        if not 200 <= min_status <= max_status <= 599:
             problems.append(f"expected a status of 200-599, got {str(self.status)[:20]}")
         for key, count in (("rise", self.rise), ("fall", self.fall)):
             if not 1 <= count <= 100:
@@ -203,6 +209,7 @@ class BackendCheck:
                 yield f"{key}: expected {min_seconds * 1000:g}ms-1h, got {seconds:g} s"
 
     def _misplaced_keys(self) -> Iterator[str]:
+        """Yield a message for each key that does not fit the check's `type`, or conflicts with `send`."""
         path = None if self.path == "/" else self.path
         method = None if self.method == "GET" else self.method
         values = (path, method, self.status, self.host, self.ca_file, self.then or None)
@@ -217,6 +224,7 @@ class BackendCheck:
 
 
 def _step_problems(step: BackendCheck | CheckStep) -> Iterator[str]:
+    """Yield a message for each mistake in the `send` and `expect` keys."""
     yield from _text_problems("send", step.send, step.send_hex)
     yield from _text_problems("expect", step.expect, step.expect_hex)
     if step.expect_pattern is None:

@@ -1,6 +1,16 @@
-"""The objects that the core and plugins hand to each other.
+"""The objects that the core and plugins pass to each other through the protocols of `kubevip.abc`.
 
-The parameter lists of the protocols can never change, so new parameters become fields with defaults here.
+A plugin offers providers, such as the election "raft" or the proxy "tcp". An instance is a provider with one section of
+the configuration. The objects here belong to these uses:
+- every instance: `Host`, `Will`, `Handover`;
+- proxies, which relay the traffic of load balancers: `Listener`, `Serving`, `Standby`;
+- sources, which publish configuration: `Feed`;
+- observers, which receive events: `Event`;
+- health checks: `Target`, `CheckResult`;
+- `kubevip check`, `plan` and `doctor`: `Outlook`, `Description`, `Finding`, `Socket`, `Opening`.
+
+A tenure is one unbroken period in which this node holds a group of virtual IPs. The parameter lists of the protocols
+can never change, so new parameters become fields with defaults here.
 """
 
 from __future__ import annotations
@@ -60,7 +70,7 @@ class Listener:
 
 
 class Serving(Protocol):
-    """A listener that listens."""
+    """The handle by which the core controls a listener while it listens."""
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections, except backends of weight 0; connections to removed backends drain.
@@ -76,7 +86,7 @@ class Serving(Protocol):
 
 
 class Standby(Serving, Protocol):
-    """A bound listener that is ready to listen, any number of times; it has the duties of `Proxy.serve`.
+    """A listener on a virtual IP, prepared so that it can listen at once in each tenure. See `Proxy.serve`.
 
     While it listens, `set_drain` and `set_backends` apply at once; before that, they apply when it listens.
     """
@@ -134,7 +144,7 @@ class Host:
       returns a function that releases the copy; call that before closing the descriptor. Use it for descriptors that
       the kernel is slow to release, such as raw sockets, because the keeper notifies no peer until the dead process is
       reaped.
-    - `marks(group)` returns the marks by which a group's election identifies its nodes, this node first; see
+    - `marks(group)` returns the identifiers ("marks") of the nodes in a group's election, this node first; see
       `kubevip.abc.SupportsMarks`. It is empty for an election without marks.
     - `why_nobody_leads(election, group)` asks the election of that name, also about a group for which this node is no
       candidate; see `kubevip.abc.SupportsReasons`. It is empty for an election that gives no reasons.
@@ -158,6 +168,7 @@ class Host:
     machine: Callable[[], Machine] = Machine
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
     handed_over: Handover | None = None
+    """The state that this instance had in the previous version, after an upgrade without downtime."""
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
     """The backends that an operator has drained. Elections replicate them to their other nodes."""
     notes: Notes = field(factory=Notes)
@@ -252,7 +263,9 @@ class CheckResult:
 
 @frozen(kw_only=True, eq=False)
 class Outlook:
-    """The facts from which a provider describes its actions for `kubevip check` and `plan`, touching nothing.
+    """The facts about this machine and its configuration from which a provider describes its actions.
+
+    `kubevip check`, `plan` and `doctor` pass it to `Provider.describe` and `Provider.examine`.
 
     `vips` and `load_balancers` are the items to describe. `devices` maps the name of each virtual IP to the interface
     that it would use here, if there is one. `state_dir` is the state directory of the daemon, which may be running; the

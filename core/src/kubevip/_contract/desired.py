@@ -1,7 +1,11 @@
-"""The values that describe the desired state. Sources publish it, and the core makes the node match it.
+"""The values that describe the desired state: the virtual IPs, groups and load balancers that a node should run.
 
-All are immutable and compare by value. A value's place in a file (`places`) never takes part in a
-comparison, so a comment added above a virtual IP changes nothing.
+Sources (plugins that read a file or the Kubernetes API) publish a `Desired`, and the core makes the node match it.
+Items refer to plugins by the name of an instance. An instance is a provider (what a plugin offers, such as the election
+"raft") with one section of settings. `Kind` lists the kinds of provider.
+
+All values are immutable and compare by value. A value's place in a file (`places`) never takes part in a comparison, so
+a comment added above a virtual IP changes nothing.
 """
 
 from __future__ import annotations
@@ -26,13 +30,13 @@ EMPTY: Mapping[str, object] = MappingProxyType({})
 class Kind(enum.Enum):
     """The kind of a provider; the value is the word of the command line and of messages."""
 
-    ELECTION = "election"
-    ANNOUNCER = "announcer"
-    PROXY = "proxy"
-    SOURCE = "source"
-    AGENT = "agent"
-    CHECK = "check"
-    OBSERVER = "observer"
+    ELECTION = "election"  # decides which node holds a group
+    ANNOUNCER = "announcer"  # makes the network send a virtual IP's traffic to this node
+    PROXY = "proxy"  # relays the traffic of a load balancer
+    SOURCE = "source"  # publishes configuration
+    AGENT = "agent"  # runs in the background
+    CHECK = "check"  # probes the health of a node
+    OBSERVER = "observer"  # receives the node's events
 
 
 @frozen(kw_only=True)
@@ -216,7 +220,7 @@ class LoadBalancer:
 
 @frozen(kw_only=True)
 class AgentItem:
-    """An agent that runs: on every node, or on the node that leads `group`."""
+    """A plugin's background task (an agent), which runs on every node, or on the node that leads `group`."""
 
     name: str
     group: str | None = None
@@ -228,7 +232,7 @@ class Desired:
     """The desired state of one source, or of all sources together. Names are unique within each tuple.
 
     `members` are the machines that the configuration names, from which a node learns its own name; `node_name` is set
-    where the file itself names this node. `cluster` is the free name of the whole.
+    where the file itself names this node. `cluster` is a name for the cluster that the user may choose freely.
     """
 
     instances: tuple[Instance, ...] = ()
@@ -238,7 +242,7 @@ class Desired:
     agents: tuple[AgentItem, ...] = ()
     members: tuple[Member, ...] = ()
     parts: PersistentMap[str, Desired] = field(factory=PersistentMap[str, "Desired"])
-    """More desired items, for sources that have thousands.
+    """More desired items, in independent parts (one for each Kubernetes Service), for sources that have thousands.
 
     A part lists items that refer only to one another and to the items above; its load balancers are bound. A
     snapshot that has parts in common with the one before, as the same objects under the same names, costs time only for

@@ -1,4 +1,8 @@
-"""The backends that an operator has drained, in a form that nodes can exchange in any order."""
+"""Tracks the backends that an operator has drained with `kubevip backend`, and replicates them between nodes.
+
+A drained backend gets no new connections. The state is a counter for each backend that only grows, so nodes can merge
+their states in any order. The core owns one `DrainedBackends`, and election plugins carry its text to the other nodes.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ if TYPE_CHECKING:
 MAX_BACKENDS = 2000
 MAX_NAME_LENGTH = 260
 
-#: The least time between two writes to a store.
+#: The minimum time between two writes to a store.
 WRITE_SECONDS = 0.5
 
 
@@ -34,7 +38,7 @@ class DrainedBackends:
         """All counts as JSON; "" while there is none. Nodes with the same counts have the same text."""
         self.names: frozenset[str] = frozenset()
         """The drained backends, as `str(Backend)` names them."""
-        self.is_shared = False
+        self.is_shared = False  # whether an election replicates the counts
         self._counts: Mapping[str, int] = {}
 
     def change(self, names: Collection[str], *, is_drained: bool) -> None:
@@ -72,8 +76,11 @@ class DrainedBackends:
                 stop()
 
     def _raise_counts(self, others: Mapping[str, int]) -> None:
-        counts = {**self._counts, **{name: it for name, it in others.items() if it > self._counts.get(name, 0)}}
-        kept = dict(sorted(counts.items(), key=lambda item: (item[1] % 2 == 0, item[0]))[:MAX_BACKENDS])
+        """Keep the higher count of each backend, and publish the result if it has changed."""
+        newer = {name: count for name, count in others.items() if count > self._counts.get(name, 0)}
+        counts = {**self._counts, **newer}
+        drained_first = sorted(counts, key=lambda name: (counts[name] % 2 == 0, name))
+        kept = {name: counts[name] for name in drained_first[:MAX_BACKENDS]}
         if kept != self._counts:
             self.names = frozenset(name for name, count in kept.items() if count % 2)
             self._counts = kept

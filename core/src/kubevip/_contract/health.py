@@ -1,4 +1,9 @@
-"""The health of announcers, agents, listeners and backends, as their plugins report it. Values only."""
+"""The values by which plugins report their health to the core.
+
+An announcer (which makes a virtual IP reachable) or an agent (a background task) reports a `Health`. A proxy reports a
+`ListenerHealth` for each listening socket. The core shows both in the status. It also derives this node's fitness from
+them: the number from 0 to 100 by which elections choose the node that holds an address.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Level(enum.IntEnum):
-    """A level of health. The number is the highest fitness that a node can have with a part at this level."""
+    """A level of health. Its number is the highest fitness that a node can have while a component is at this level."""
 
     FAILED = 0
     DEGRADED = 50

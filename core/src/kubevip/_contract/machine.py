@@ -1,4 +1,8 @@
-"""A machine's interfaces and their addresses, as values; the hook `kubevip_machine` reads them."""
+"""A snapshot of a machine's network interfaces and their addresses.
+
+A plugin reads it through the hook `kubevip_machine`. The core and plugins use it to find this node's name, to choose
+the interface for a virtual IP, and to refuse addresses that cannot work. "Device" in a name means interface.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +52,7 @@ class Machine:
 
     @cached_property
     def _broadcasts(self) -> Mapping[IPAddress, str]:
+        """The interface of each IPv4 broadcast address. /31 and /32 subnets have none."""
         subnets = ((name, own.network) for name, own in reversed(self._with_subnets))
         return {it.broadcast_address: name for name, it in subnets if it.version == 4 and it.prefixlen <= 30}
 

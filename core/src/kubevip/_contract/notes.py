@@ -1,4 +1,8 @@
-"""Notes let a plugin pass information from the current holder to the node that takes over."""
+"""Notes let a plugin pass information from the node that holds a virtual IP to the node that takes the address over.
+
+The core owns one `Notes`, and gives it to all plugins as `Host.notes`. A plugin calls `write` and `read`. An election
+plugin sends `own` to the other nodes, and stores what they send in `heard`.
+"""
 
 from __future__ import annotations
 

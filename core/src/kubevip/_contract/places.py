@@ -1,4 +1,8 @@
-"""The locations of values in a configuration (file, line and path), and the problems reported at them."""
+"""The locations of values in a configuration (file, line and path), and the problems reported at them.
+
+Whoever reads a configuration attaches `Places` to each object. Code that later finds a mistake in the object calls
+`Places.problem`, so that the message names the file, the line and the key.
+"""
 
 from __future__ import annotations
 

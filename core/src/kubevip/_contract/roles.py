@@ -1,4 +1,7 @@
-"""Types that say what the value of a key is for. The core then checks every such key, of any plugin.
+"""Annotated types that say what a configuration key is for, such as a secret, a node's name or a certificate file.
+
+A plugin uses them for the fields of its configuration class. The core then checks every such key, whichever plugin it
+belongs to: it hides secrets in messages, warns of unknown names, and reports expiring certificates.
 
 Each is a plain `str`, `Path` or address for the plugin and for type checkers. A key of the type `Path` needs no
 annotation: it names a file or a directory that the daemon reads.
@@ -16,7 +19,7 @@ from kubevip._contract.scalars import IPAddress
 
 
 class Role(enum.Enum):
-    """The annotation of each type below."""
+    """The purpose of a key. Each type below carries one role as its annotation."""
 
     SECRET = enum.auto()
     COMMAND = enum.auto()

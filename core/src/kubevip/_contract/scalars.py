@@ -1,12 +1,12 @@
-"""The types of single values in a configuration."""
+"""Types for the fields of configuration classes. The core converts the user's YAML values into them."""
 
 from ipaddress import IPv4Address, IPv6Address
 from typing import NewType
 
 IPAddress = IPv4Address | IPv6Address  #: An address of either family.
 
-#: A TCP or UDP port, 1-65535; structured from an integer.
+#: A TCP or UDP port, 1-65535; converted from an integer.
 Port = NewType("Port", int)
 
-#: A time span in seconds; structured from "150ms", "5s", "1m30s", "1h".
+#: A time span in seconds; converted from "150ms", "5s", "1m30s", "1h".
 Duration = NewType("Duration", float)

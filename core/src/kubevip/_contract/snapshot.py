@@ -1,4 +1,8 @@
-"""The state of every item: `kubevip status` shows it, and sources may write it back."""
+"""An immutable snapshot of a node's state: its virtual IPs, groups, listeners and plugin services.
+
+The runtime's `StatusStore` makes the snapshots. `kubevip status` shows them, and configuration sources may write them
+back, for example to a Kubernetes Service. The holder of an address is the node that answers for it.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +63,7 @@ class ListenerStatus:
 
 @frozen(kw_only=True)
 class ServiceStatus:
-    """One instance of a provider; `state` is "opening", "open", "waiting" (to be tried again) or "failed"."""
+    """One configured plugin; `state` is "opening", "open", "waiting" (to be tried again) or "failed"."""
 
     kind: str
     name: str
@@ -87,6 +91,7 @@ class GroupStatus:
 
 
 def _by_name(vips: Iterable[VipStatus] | PersistentMap[str, VipStatus]) -> PersistentMap[str, VipStatus]:
+    """Convert the `vips` argument of `Snapshot` to a map by name."""
     if isinstance(vips, PersistentMap):
         return cast("PersistentMap[str, VipStatus]", vips)
     found = PersistentMap[str, VipStatus]()
@@ -98,6 +103,7 @@ def _by_name(vips: Iterable[VipStatus] | PersistentMap[str, VipStatus]) -> Persi
 def _by_socket(
     listeners: Iterable[ListenerStatus] | PersistentMap[tuple[str, str], ListenerStatus],
 ) -> PersistentMap[tuple[str, str], ListenerStatus]:
+    """Convert the `listeners` argument of `Snapshot` to a map by name and "ADDRESS:PORT"."""
     if isinstance(listeners, PersistentMap):
         return cast("PersistentMap[tuple[str, str], ListenerStatus]", listeners)
     found = PersistentMap[tuple[str, str], ListenerStatus]()
@@ -123,7 +129,7 @@ class Snapshot:
     _listeners: PersistentMap[tuple[str, str], ListenerStatus] = field(
         default=PersistentMap[tuple[str, str], ListenerStatus](), converter=_by_socket, alias="listeners"
     )
-    agents: tuple[ServiceStatus, ...] = ()
+    agents: tuple[ServiceStatus, ...] = ()  # the background tasks of plugins
     problems: tuple[str, ...] = ()
     """The texts of `config_problems`."""
     config_problems: tuple[Problem, ...] = ()

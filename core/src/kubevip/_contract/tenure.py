@@ -1,6 +1,10 @@
-"""How long leadership lasts: a lease, which many groups may share, and the tenure of one group.
+"""Tells plugins how long this node may answer for a group of virtual IPs.
 
-A renewal of a lease costs the same however many groups share it.
+A `Lease` is the time until which no other node may lead; the election renews it. A `Tenure` is one unbroken period in
+which this node leads one group. The core makes the tenure, and passes it to the plugins that assign the group's
+addresses and open its listeners. Many tenures may share one lease, and a renewal costs the same however many do.
+
+A "follower" in this module is a callback that is called on each change, not a member of a cluster.
 """
 
 from __future__ import annotations
@@ -66,7 +70,7 @@ class Lease:
         self._valid_until = valid_until
         self._followers: list[Callable[[float], None]] = []
         self._timer: CancelScope | None = None  # of the task that sleeps until the end
-        self._slept: Event | None = None  # for the other tasks that wait for the end
+        self._timer_ended: Event | None = None  # for the other tasks that wait for the end
 
     def __repr__(self) -> str:
         return f"<Lease valid_until={self._valid_until:.3f}>"
@@ -107,21 +111,22 @@ class Lease:
     async def wait_until_over(self) -> None:
         """Return when the lease has run out. One waiting task has a timer; the others cost nothing until then."""
         while self.remaining_seconds > 0:
-            if self._slept is not None:
-                await self._slept.wait()
+            if self._timer_ended is not None:
+                await self._timer_ended.wait()
                 continue
-            slept = Event()
-            self._slept = slept
+            timer_ended = Event()
+            self._timer_ended = timer_ended
             try:
                 while self.remaining_seconds > 0:
                     with CancelScope(deadline=self._valid_until) as self._timer:
                         await sleep_forever()
             finally:
                 self._timer = None
-                self._slept = None
-                slept.set()
+                self._timer_ended = None
+                timer_ended.set()
 
     def _move(self, valid_until: float) -> None:
+        """Set the expiry time, even of an expired lease, and call the followers."""
         self._valid_until = valid_until
         if self._timer is not None and valid_until < self._timer.deadline:
             self._timer.deadline = valid_until
@@ -161,7 +166,7 @@ class Tenure:
         self._began_at = current_time()
         self._followers: list[Callable[[float], None]] = []
         self._end_followers: list[Callable[[], None]] = []
-        self._stop_following: Callable[[], None] | None = None
+        self._stop_following: Callable[[], None] | None = None  # unsubscribes from the lease
         self._rank: int | None = None
         self._is_draining = False
         self._rank_followers: list[Callable[[], None]] = []
@@ -186,7 +191,7 @@ class Tenure:
 
     @property
     def rank(self) -> int | None:
-        """The preference that routers should give this holder; see `Leading`."""
+        """The preference that routers should give this node's routes, higher first; see `Leading`."""
         return self._rank
 
     @property

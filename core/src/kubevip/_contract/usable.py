@@ -1,4 +1,8 @@
-"""Checks that a machine can hold an address for others, and that a proxy can serve a load balancer."""
+"""Validates the addresses of virtual IPs, and the ports and backends of load balancers.
+
+Each function returns the reason why a value cannot work, or "" if it can. Configuration sources and the core put that
+reason into their error messages.
+"""
 
 from __future__ import annotations
 

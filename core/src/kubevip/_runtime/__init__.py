@@ -1,1 +1,4 @@
-"""Makes the node match the desired state, with one task for each service, group, address and listener."""
+"""The runtime makes this node match its configuration.
+
+The reconciler (`reconciler.py`) runs one task for each plugin service, group, virtual IP and listener.
+"""

@@ -1,11 +1,15 @@
 """Assigns virtual IPs to this node and silences them, in batches of all addresses that move at the same moment.
 
-When a tenure begins, the listeners start listening, each announcer assigns the batch (`kubevip.abc.SupportsBatches`),
-and the listeners start relaying. Then the work queue wakes each address's task, which enters `announce` to hold the
-address.
+A group's `Campaign` calls `begin` and `end` for each tenure (one unbroken period in which this node holds the group).
+Announcers do the work: they are the plugins that make the network send a virtual IP's traffic to this node. To silence
+an address is to stop it from answering, even if it is still on its interface.
 
-When a tenure ends, the announcers silence the batch, so that the addresses stop answering and the election may release
-the lease. Then the work queue wakes each address's task, which closes its listeners and leaves `announce`.
+When a tenure begins, the address's listeners start listening, each announcer assigns the batch
+(`kubevip.abc.SupportsBatches`), and the listeners start relaying. Then the work queue wakes each address's own task
+(`virtual_ip.py`), which enters `announce` to hold the address.
+
+When a tenure ends, the announcers silence the batch, so that the election may release the lease. Then the work queue
+wakes each address's task, which closes its listeners and leaves `announce`.
 
 Batches exist because each task needs half a millisecond. With a thousand addresses, clients would otherwise wait for
 the last task.
@@ -106,12 +110,12 @@ class AddressMover:
         self._report = report
         self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
         self._tenures: dict[str, Tenure] = {}  # by group
-        self._to_assign: dict[ReadyAddress, Tenure] = {}
-        self._to_silence: list[Tenure] = []
+        self._to_assign: dict[ReadyAddress, Tenure] = {}  # the next batch to assign
+        self._to_silence: list[Tenure] = []  # the next batch to silence
         self._silencing: dict[str, dict[Tenure, Event]] = {}  # by group: ended tenures whose addresses may still answer
         self._assignment_queued = Event()
         self._silencing_queued = Event()
-        self._is_assigning = False
+        self._is_assigning = False  # while this is true, the work queue's deferred calls are paused
         self._idle_until = -math.inf
 
     @property
@@ -192,6 +196,8 @@ class AddressMover:
                 self._queue.pause_deferred(math.inf)
 
     async def _run_assignments(self, tasks: TaskGroup) -> None:
+        """Assign each queued batch, until cancelled. Addresses that an announcer left out get a second attempt."""
+
         async def assign_slow(slow: Sequence[_Assignment]) -> None:
             left_out = await self._assign(slow, len(slow))  # together, as all of them wait for probes
             self._queue.call_now_or_soon(partial(self._start_holding, *each) for each in left_out)
@@ -207,8 +213,8 @@ class AddressMover:
                 tasks.start_soon(assign_slow, slow)
             if not self._assignment_queued.is_set():
                 self._is_assigning = False
-                next_part_seconds = sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0
-                self._queue.pause_deferred(max(next_part_seconds, self.idle_seconds_left))
+                next_batch_seconds = sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0
+                self._queue.pause_deferred(max(next_batch_seconds, self.idle_seconds_left))
 
     async def _assign(self, assignments: Sequence[_Assignment], batch_size: int) -> list[_Assignment]:
         """Assign addresses in batches, and let their listeners relay; return the addresses that were not assigned."""
@@ -240,6 +246,10 @@ class AddressMover:
         stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
 
         async def pass_stages(batch: Sequence[_Assignment], times: list[float], end: int) -> Sequence[_Assignment]:
+            """Pass a batch to the next announcers, up to index `end`; return the addresses that all of them assigned.
+
+            `times` has one entry for each announcer that has finished with the batch.
+            """
             for announcer, lock in stages[len(times) : end]:
                 async with lock:
                     names = await announcer.raise_all([(address.vip, tenure) for address, tenure in batch])
@@ -270,12 +280,14 @@ class AddressMover:
         return self._tenures.get(tenure.group) is tenure and address in self._ready.get(tenure.group, ())
 
     def _start_holding(self, address: ReadyAddress, tenure: Tenure) -> None:
+        """Wake the address's task, so that it holds the address in this tenure."""
         if self._is_wanted(address, tenure):
             address.tenure.put(tenure)
 
     # Silencing
 
     async def _run_silencing(self, tasks: TaskGroup) -> None:
+        """Silence each queued batch, until cancelled. If an announcer cannot, the addresses' tasks withdraw them."""
         while True:
             await self._silencing_queued.wait()
             self._silencing_queued = Event()
@@ -308,7 +320,9 @@ class AddressMover:
                 failed.add(announcer)
         if not failed:
             self._report(BatchMoved(len(addresses), began, is_taking=False))
-        if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # no rest after a small loss
+
+        # Stay idle while the next holder assigns the addresses, unless only a few were lost by an expired lease.
+        if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):
             needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
             self._idle_until = max(self._idle_until, began + sizes.REST_SECONDS + needed)
         if not self._is_assigning:
@@ -326,6 +340,7 @@ class AddressMover:
         self._note_silent(tenure)
 
     def _note_silent(self, tenure: Tenure) -> None:
+        """Record that no address of an ended tenure answers any more, and start the group's next tenure, if any."""
         tenure._move(-math.inf)  # other nodes may lead now, so announcers must not defend the addresses
         ended = self._silencing[tenure.group]
         ended.pop(tenure).set()
@@ -334,6 +349,7 @@ class AddressMover:
             self._queue_for_assignment(tenure.group, self._ready.get(tenure.group, ()))
 
     def _stop_holding(self, address: ReadyAddress, ended: Tenure, tasks: TaskGroup) -> None:
+        """Wake the address's task, so that it cleans up after the ended tenure."""
         if address.tenure.content.value is ended:
             address.tenure.put(None)
         if address.listeners.unattended_in is ended:

@@ -1,7 +1,12 @@
-"""The listeners of one virtual IP: they exist while the address is wanted, and listen while this node holds it.
+"""Runs the listeners (listening sockets of load balancers) that are bound to one virtual IP.
 
-If a proxy supports standby, a failover opens no socket and wakes no other process before the address is announced. The
-prepared sockets only start listening, and clients wait in the accept queues until the proxy relays.
+They exist while the address is configured, and listen only during a tenure (a period in which this node holds the
+address). `AddressMover` opens them during a failover; afterwards the address's own task (`virtual_ip.py`) is
+responsible for them. The order of calls is `listen`, `relay`, `close`.
+
+A proxy (the plugin that relays a listener's traffic) may support standby, which means that it prepares its sockets in
+advance. A failover then opens no socket and wakes no other process before the address is announced. The prepared
+sockets only start listening, and clients wait in the accept queues until the proxy relays.
 """
 
 from __future__ import annotations
@@ -32,14 +37,14 @@ LISTEN_SECONDS = 1.0
 
 @frozen(kw_only=True)
 class BoundListener:
-    """A load balancer that is bound to a virtual IP, and the slot of its proxy."""
+    """A load balancer that is bound to a virtual IP. `proxy` holds its proxy while that plugin is open."""
 
     balancer: LoadBalancer
     proxy: Slot[Proxy]
 
 
 class BoundListeners:
-    """Keeps a task for each of `wanted`, which may change at any time.
+    """Keeps a `ListenerTask` running for each listener in `wanted`, which may change at any time.
 
     :param report: receives a listener's name and health; None: the listener is gone, or no longer wanted.
     """
@@ -57,9 +62,9 @@ class BoundListeners:
         self._report = report
         self._running: dict[str, tuple[BoundListener, ListenerTask]] = {}  # by `socket_of`
         self._leaving: dict[ListenerTask, Event] = {}  # the draining listeners, each with an event for its end
-        self._tenure: Tenure | None = None
+        self._tenure: Tenure | None = None  # the tenure for which the listeners listen
         self._is_relaying = False
-        self._is_running = Event()
+        self._is_running = Event()  # set when `run` has started the first tasks
         self._closing = Lock(fast_acquire=True)
         self.unattended_in: Tenure | None = None
         """The tenure for which the listeners were opened, until the address's task takes care of them."""
@@ -92,7 +97,7 @@ class BoundListeners:
                         self._apply(tg, wanted)
                         self._is_running.set()
                 finally:
-                    self._cut()
+                    self._reset_draining()
         finally:
             while self._running:
                 _, (_, task) = self._running.popitem()
@@ -111,14 +116,15 @@ class BoundListeners:
         tasks = [task for _, task in self._running.values()]
         if not self._is_running.is_set() or not all(task.is_ready for task in tasks):
             return False
-        if (self._tenure is not None and self.has_any) or self._closing.locked():  # not done with the last tenure
+        is_busy_with_last_tenure = (self._tenure is not None and self.has_any) or self._closing.locked()
+        if is_busy_with_last_tenure:
             return False
         self._listen(tenure)
         self.unattended_in = tenure
         return True
 
     async def listen(self, tenure: Tenure) -> None:
-        """Start all listeners; return when each listens, has failed, or has had its time."""
+        """Start all listeners; return when each listens, has failed, or `LISTEN_SECONDS` have passed."""
         if self.wanted.value and not self._is_running.is_set():
             await self._is_running.wait()
         self.unattended_in = None
@@ -156,7 +162,7 @@ class BoundListeners:
         self._is_relaying = False
         if not self.has_any:
             return
-        self._cut()
+        self._reset_draining()
         with CancelScope(shield=True):  # bounded by each proxy, which kills a worker that does not obey
             async with self._closing, create_task_group() as tg:
                 for _, task in self._running.values():
@@ -180,6 +186,7 @@ class BoundListeners:
             task.listen(tenure)
 
     def _apply(self, tg: TaskGroup, wanted: tuple[BoundListener, ...]) -> None:
+        """Edit or stop the running listeners that differ from `wanted`, then start the missing listeners."""
         by_socket = {socket_of(bound.balancer): bound for bound in wanted}
         by_name = {bound.balancer.name: bound for bound in wanted}
         for socket, (bound, task) in tuple(self._running.items()):
@@ -198,7 +205,7 @@ class BoundListeners:
             if socket in self._running:
                 _, task = self._running[socket]
             else:
-                task = self._task(bound)
+                task = self._make_task(bound)
                 tg.start_soon(self._run, task)
                 if self._tenure is not None:
                     task.listen(self._tenure)
@@ -206,7 +213,7 @@ class BoundListeners:
                         task.relay()
             self._running[socket] = (bound, task)
 
-    def _task(self, bound: BoundListener) -> ListenerTask:
+    def _make_task(self, bound: BoundListener) -> ListenerTask:
         def report(health: Health) -> None:
             self._report(task.name, health)
 
@@ -221,6 +228,7 @@ class BoundListeners:
             if ended is not None:
                 ended.set()
 
-    def _cut(self) -> None:
+    def _reset_draining(self) -> None:
+        """Reset the remaining connections of the listeners that were removed."""
         for task in self._leaving:
             task.cut()

@@ -1,4 +1,8 @@
-"""The objects that all tasks of the core share, among them the observers. A failing observer harms no other."""
+"""The objects that all tasks of the runtime share, and the delivery of events to observers.
+
+An observer is a plugin that receives the node's events, for example to count them or to call a webhook. An exception in
+one observer affects no other observer.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ logger = logging.getLogger("kubevip.observe")
 
 
 class Observers:
-    """The observers that are open now, by instance name, and the core's own `move_observers`."""
+    """Sends events to the open observer plugins, and to the core's own `move_observers`, which log failovers."""
 
     def __init__(self) -> None:
         self.move_observers: Sequence[MoveObserver] = ()
@@ -73,8 +77,8 @@ class Context:
     """Seeded in tests."""
     queue: WorkQueue = field(factory=WorkQueue)
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
-    """The previous version's handover to each instance, by kind and name, until that instance is open."""
+    """After an upgrade: the state that the previous version left for each service, until that service is open."""
     adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])
-    """The open announcers that took over addresses in an upgrade."""
-    interruptions: Interruptions = field(factory=Interruptions)
-    stalls: StallWatch = field(factory=StallWatch)
+    """The open announcers (plugins that make addresses reachable) that took over addresses in an upgrade."""
+    interruptions: Interruptions = field(factory=Interruptions)  # the restarts that the last edit has caused
+    stalls: StallWatch = field(factory=StallWatch)  # detects addresses that hang while they start

@@ -1,7 +1,9 @@
-"""One listener: a socket that a proxy serves, kept open for as long as it is wanted.
+"""Runs one listener: the listening socket of a load balancer, served by a proxy (the plugin that relays the traffic).
 
-An unbound listener listens all the time, on every node. A bound listener belongs to a virtual IP and listens while this
-node holds that address (`bound_listeners.py`). If its proxy supports standby, all other work is done in advance.
+An unbound listener listens all the time, on every node. A bound listener belongs to a virtual IP, and listens only
+during a tenure (a period in which this node holds that address); see `bound_listeners.py`. A proxy that supports
+standby prepares a bound listener in advance, so that a failover only has to call `listen`. The proxy is in a `Slot`,
+which cancels this task's work when the proxy closes.
 
 `ListenerTask` is in one of these states. Its owner is the reconciler, or the `BoundListeners` of its address.
 
@@ -86,15 +88,15 @@ class ListenerTask:
         report: Callable[[Health], None] = lambda health: None,
     ) -> None:
         self.settled = Event()
-        self._balancers = Latest(balancer)
+        self._balancers = Latest(balancer)  # the current settings, which `edit` replaces
         self._vip_address = address
         self._proxy = proxy
         self._context = context
         self._reports = ListenerReports(self._balancers, self._address, context.store, report)
-        self._scope = CancelScope()
+        self._scope = CancelScope()  # cancelled by `leave`
         self._tenures: Slot[Tenure] = Slot()
-        self._standby: Standby | None = None
-        self._serving: Serving | None = None
+        self._standby: Standby | None = None  # the proxy's handle while the listener is prepared
+        self._serving: Serving | None = None  # the proxy's handle while the listener listens
         self._drain: _Drain | None = None
         self._listen_error: ProxyError | None = None
         self._standby_scope = CancelScope()  # cancelled when the standby cannot listen
@@ -160,7 +162,9 @@ class ListenerTask:
         active = self._standby or self._serving
         if socket_of(balancer) != socket_of(before) or balancer.own_address != before.own_address:
             return False
-        if evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=()):
+
+        has_other_settings = evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=())
+        if has_other_settings:
             if not supports(active, SupportsEdits) or not active.edit(self._listener(balancer, self._tenure)):
                 return False
             self._reports.remove_status()  # its row in the status has the old name
@@ -224,12 +228,14 @@ class ListenerTask:
             self._standby.stop_waiting()
 
     async def _serve_in_tenures(self, proxy: Proxy) -> None:
+        """Serve a bound listener in each tenure, until cancelled."""
         if supports(proxy, SupportsStandby):
             await self._stand_by(proxy)
         else:
             await self._tenures.while_filled(partial(self._serve, proxy))
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
+        """Keep the listener prepared until cancelled; meanwhile `listen` and `close` open and close it."""
         balancer = self._balancer
         self._standby_scope = CancelScope()
         self._listen_error = None
@@ -254,6 +260,7 @@ class ListenerTask:
             raise self._listen_error
 
     def _listen_now(self, standby: Standby, tenure: Tenure) -> None:
+        """Make the prepared socket listen. If that fails, `_stand_by` raises the error, and is tried again."""
         try:
             standby.listen(tenure)
         except ProxyError as error:
@@ -267,6 +274,7 @@ class ListenerTask:
     # Serving
 
     async def _serve(self, proxy: Proxy, tenure: Tenure | None) -> None:
+        """Open the listener and keep it open until cancelled."""
         balancer = self._balancer
         self._reports.proxy_health = ListenerHealth()
         async with proxy.serve(self._listener(balancer, tenure), self._report) as serving:
@@ -292,12 +300,14 @@ class ListenerTask:
         self.settled.set()
 
     async def _follow_backends(self, backends: tuple[Backend, ...], serving: Serving) -> None:
+        """Pass each change of the backends to the proxy, until cancelled."""
         while True:
             balancer = await self._balancers.wait_until(partial(_has_other_backends, backends))
             backends = balancer.backends
             serving.set_backends(backends)
 
     def _listener(self, balancer: LoadBalancer, tenure: Tenure | None) -> Listener:
+        """Return the description of this listener that the proxy gets."""
         check = balancer.health_check
         return Listener(
             name=balancer.name,

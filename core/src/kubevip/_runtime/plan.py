@@ -1,11 +1,18 @@
 """Plans which units to start, stop and update to reach the desired state. Pure: no clock, no I/O, no order of events.
 
-A unit is anything that runs in its own task: an instance of a provider, the candidacy for a group, a virtual IP, an
-unbound listener or an agent. Units find each other through slots that outlive them (`slot.py`). When a unit restarts,
-the units that depend on it therefore do not restart: they cancel their work and wait until it is back.
+The reconciler calls this module after each change of the configuration. A unit is anything that runs in its own task:
+- a service: one configured plugin, such as the election "raft";
+- this node's candidacy for a group, or one health check of that group;
+- a virtual IP, together with the load balancers that are bound to it;
+- the listener of a load balancer that is bound to no virtual IP;
+- an agent: a plugin's background task.
 
-Several parts of a configuration (`Desired.parts`) may need the same instance or group. Such a unit runs while any part
-needs it. A configuration change costs time only for the units that it affects.
+Units find each other through slots that outlive them (`slot.py`). When a unit restarts, the units that depend on it
+therefore do not restart: they cancel their work and wait until it is back.
+
+A large configuration is split into parts (`Desired.parts`), such as one for each Kubernetes Service. Several parts may
+need the same service or group, and such a unit runs while any part needs it. A change of the configuration costs time
+only for the units that it affects.
 """
 
 from __future__ import annotations
@@ -30,7 +37,7 @@ Key = tuple[str, ...]
 
 @frozen(kw_only=True)
 class GroupUnit:
-    """The candidacy for a group. It begins when the `announcers` of its virtual IPs are open.
+    """The candidacy for a group. It begins when its `announcers`, which make its addresses reachable, are open.
 
     The group's node check is a unit of its own, so that a changed interval costs no node an address.
     """
@@ -127,6 +134,7 @@ def plan(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> Plan:
 
 
 def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart", "replace"]:
+    """Return the action that turns the running unit into the wanted unit."""
     match wanted, running:
         case VipUnit(), VipUnit():
             if wanted.vip != running.vip:
@@ -135,6 +143,7 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
         case GroupUnit(), GroupUnit() if wanted != running:
+            # These three flags only change the fitness, so they need no new election.
             flags = {it: getattr(running.group, it) for it in ("is_drained", "is_second_choice", "is_last_choice")}
             return "update" if evolve(wanted.group, **flags) == running.group else "restart"
         case _:
@@ -175,14 +184,15 @@ def start_stage(key: Key) -> int:
 
 
 class Units:
-    """Keeps the units that should run, by key, in `wanted`."""
+    """Tracks the units that should run, in `wanted`. It counts how many parts need each unit."""
 
     def __init__(self) -> None:
         self.wanted: dict[Key, Unit] = {}
         self._seen = Resolved()
         self._units_of_part: dict[PartName | None, dict[Key, Unit]] = {}
         """The units that each part needs; under None, the units outside all parts."""
-        self._needed: Counter[Key] = Counter()
+        self._needed: Counter[Key] = Counter()  # how many parts need each unit
+        # For each group: how many parts need each announcer.
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
         self._vips: dict[str, dict[Key, VirtualIP]] = {}  # by group
 
@@ -209,6 +219,7 @@ class Units:
             yield from self._replace(name, units(part) if part is not None else ())
 
     def _replace(self, name: PartName | None, needed: Iterable[tuple[Key, Unit]]) -> Iterator[Key]:
+        """Replace all units of the part `name` by `needed`; yield the key of each old and each new unit."""
         old = self._units_of_part.pop(name, {})
         new = dict[Key, Unit]()
         for key, unit in needed:
@@ -236,9 +247,10 @@ class Units:
         unit = new or self.wanted[key]
         if isinstance(unit, GroupUnit):
             counts = self._announcers[key]
-            for each, step in ((new, 1), (old, -1)):
-                for name in each.announcers if isinstance(each, GroupUnit) else ():
-                    counts[name] += step
+            if isinstance(new, GroupUnit):
+                counts.update(new.announcers)
+            if isinstance(old, GroupUnit):
+                counts.subtract(old.announcers)
             unit = GroupUnit(group=unit.group, announcers=frozenset(name for name in counts if counts[name]))
         elif isinstance(unit, VipUnit):
             self._vips.setdefault(unit.vip.group, {})[key] = unit.vip

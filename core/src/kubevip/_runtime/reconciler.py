@@ -1,6 +1,11 @@
-"""Starts, stops and updates tasks so that the running units match the wanted units; `plan.py` defines units.
+"""Starts, stops and updates tasks so that the running units match the configuration.
 
-The reconciler decides when and in which order. It sees each unit only as a `UnitTask`, and knows nothing of its work.
+A unit is anything that runs in its own task: a service (one configured plugin), the candidacy for a group, a health
+check, a virtual IP, a listener, or an agent (a plugin's background task). For each new configuration, `plan.py`
+computes the differences, and the reconciler applies them in order. It sees each unit only as a `UnitTask`, and knows
+nothing of its work.
+
+The daemon also uses the reconciler to reach the running services, to drain the node, and to stop in order.
 """
 
 from __future__ import annotations
@@ -109,7 +114,7 @@ class Reconciler:
                         await self._apply(units, await self._find_touched(resolved))
                         self.applied.set(resolved)
             finally:
-                with CancelScope(shield=True):  # bounded by the grace of each part; the keeper has the hard limit
+                with CancelScope(shield=True):  # each unit has a grace period, and the keeper has a hard limit
                     await self._stop_all()
                 stopped.set()
 
@@ -120,6 +125,7 @@ class Reconciler:
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
         """Make the tasks of the `touched` keys match the wanted units."""
         wanted, running = await self._reconfigure(touched)
+        # A unit that was only renamed keeps its task, if the task can apply the new name.
         renamed = find_renamed(wanted, running)
         for key, new_key in tuple(renamed.items()):
             if self._running[key].reconfigure(wanted[new_key]):
@@ -219,17 +225,17 @@ class Reconciler:
         """Cancel all tasks of these types, and wait until they have ended."""
         tasks = [task for task, key in self._draining.items() if type_of(key) in types]
         tasks += [self._running.pop(key) for key in tuple(self._running) if type_of(key) in types]
-        async for task in in_turns(tasks, per_turn):  # this node still votes meanwhile
+        async for task in in_turns(tasks, per_turn):  # in portions, so that this node can still vote
             task.cancel()
         for task in tasks:
             await task.done.wait()
 
     def services(self) -> Iterable[tuple[Kind, str, ServiceTask]]:
-        """Return all instances that run."""
+        """Return the kind, the name and the task of each running service."""
         return ((kind, name, task) for (kind, name), task in self._shared.services.items())
 
     def opened(self, kind: Kind, name: str) -> Any:
-        """Return the open service of an instance; None while there is none. Any: the type is the provider's own."""
+        """Return a service by its kind and name; None while it is not open. Any: the type is the plugin's own."""
         return self._shared.slot(kind, name).content.value
 
     def drain(self, *, undo: bool = False) -> None:
@@ -242,7 +248,7 @@ class Reconciler:
         self._shared.group_states.report_for_all(part, health)
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the marks of the nodes that elect a holder for `group`; see `SupportsMarks`."""
+        """Return the identifiers of the nodes that elect a holder for `group`; see `SupportsMarks`."""
         name = self._shared.units.election_of(group)
         election = self.opened(Kind.ELECTION, name) if name is not None else None
         return election.marks(group) if supports(election, SupportsMarks) else ()

@@ -1,7 +1,11 @@
-"""The two kinds of long-running plugin code: an instance of a provider, and an agent.
+"""The tasks that run long-lived plugin code: `ServiceTask` and `AgentTask`. The reconciler starts them.
 
-An instance is opened, restarted when it fails, and closed when no item uses it any more. An agent runs on every node,
-or on the node that leads its group.
+A plugin offers providers, such as the election "raft" or the announcer "arp" (which makes addresses reachable). An
+instance is a provider with one section of the configuration, and opening it yields a service. `ServiceTask` opens the
+instance, puts the service into a `Slot` where other tasks find it, and opens it again after a failure.
+
+An agent is a service that only runs in the background. `AgentTask` runs it on every node, or on the node that leads the
+agent's group.
 """
 
 from __future__ import annotations
@@ -62,8 +66,8 @@ class ServiceTask:
         self._store = context.store
         self._rng = context.rng
         self._inside = inside
-        self._handed_over = context.handed_over
-        self._adopting = context.adopting
+        self._handed_over = context.handed_over  # after an upgrade: the state that the previous version left
+        self._adopting = context.adopting  # the announcers that took over addresses in that upgrade
         self._host = evolve(host, note_interruption=partial(context.interruptions.note, instance))
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
 
@@ -71,10 +75,10 @@ class ServiceTask:
         """Offer a changed configuration to the open service; return whether it was applied without a restart."""
         if self._apply_config is None or self.service is None or instance.provider is not self._instance.provider:
             return False
-        is_taken = self._apply_config(instance.config)
-        if is_taken:
+        is_applied = self._apply_config(instance.config)
+        if is_applied:
             self._instance = instance
-        return is_taken
+        return is_applied
 
     def _on_reconfigure(self, apply: Callable[[object], bool]) -> None:
         self._apply_config = apply
@@ -111,6 +115,7 @@ class ServiceTask:
                 scope.cancel()
 
     async def _stay_open(self, scope: CancelScope) -> None:
+        """Open the service, publish it in the slot, and close it when `scope` is cancelled."""
         key = self._instance.kind.value, self._instance.name
         with scope:
             self._update_status("opening")
@@ -166,14 +171,17 @@ class ServiceTask:
         if not isinstance(service, SupportsStatus):
             return {}
         try:
-            return dict(service.status()) | ({} if self._instance.provider.is_exclusive else {"is_exclusive": False})
+            status = dict(service.status())
+            if not self._instance.provider.is_exclusive:
+                status["is_exclusive"] = False
+            return status
         except Exception as error:  # a plugin's bug must not crash the node, which also calls this on a signal
             logger.exception("%s cannot report its status", self._label)
             return {"problem": describe_error(error)}
 
 
 class AgentTask:
-    """Run one agent until cancelled; `campaign` is that of its group, None = on every node."""
+    """Runs one agent until cancelled. `campaign` belongs to the agent's group; None: the agent runs on every node."""
 
     def __init__(self, agent: AgentItem, slot: Slot[Agent], campaign: Campaign | None, context: Context) -> None:
         self._agent = agent

@@ -1,7 +1,8 @@
-"""A slot holds something that other tasks depend on, such as an open service or the current tenure.
+"""A slot holds something that other tasks depend on and that comes and goes, such as an open plugin or a lease.
 
-When the content is replaced, the slot cancels all work that uses the old content, and the owner waits until that work
-has finished. The slot outlives its content, so its users continue with the next content and need no restart.
+The owner calls `put`. A user calls `while_filled(guarded)`, which runs the function `guarded` whenever the slot has
+content. When the content is replaced, the slot cancels all work that uses the old content, and the owner can wait until
+that work has finished. The slot outlives its content, so its users continue with the next content and need no restart.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def _always(_: object) -> bool:
 
 
 class Slot(Generic[T]):
-    """Holds a service or tenure, or None. Read `content`, and change it by `put`.
+    """Holds one value, or None. Read `content`, and change it by `put`.
 
     :param queue: wakes the users some at a time, for a slot that may have thousands.
     """
@@ -34,9 +35,9 @@ class Slot(Generic[T]):
     def __init__(self, queue: WorkQueue | None = None) -> None:
         self.content: Latest[T | None] = Latest(None)
         self._queue = queue
-        self._using: dict[CancelScope, None] = {}  # guarded bodies that have not unwound yet
+        self._using: dict[CancelScope, None] = {}  # the scopes of the guarded functions that still run
         self._waiting: dict[Event, None] = {}  # users that wait for the next content
-        self._unused: Event | None = None  # only while the owner waits: there are thousands of slots
+        self._unused: Event | None = None  # set when `_using` is empty; made on demand, as there are thousands of slots
 
     def put(self, content: T | None) -> None:
         """Replace the content: cancel the users of the old one, and wake the users that wait."""

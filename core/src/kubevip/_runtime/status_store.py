@@ -1,4 +1,7 @@
-"""The status of all items of this process, which their tasks write.
+"""Collects the status of all services, groups, addresses and listeners of this process.
+
+The task of each item writes its own row and calls `touch`. `kubevip status` reads snapshots of all rows, and so do the
+configuration sources that write a status back to Kubernetes.
 
 Writing is cheap. A snapshot is made on request, and published at most every tenth of a second for readers that wait.
 """
@@ -63,11 +66,12 @@ class StatusStore:
 
     def __init__(self, *, node: str, instance: str) -> None:
         self.node = node
-        self._instance = instance
-        self.services: dict[tuple[str, str], ServiceStatus] = {}
+        self._instance = instance  # the name of this daemon (`--instance`)
+        self.services: dict[tuple[str, str], ServiceStatus] = {}  # by kind and name
+        # Functions, because the time left on a lease keeps changing.
         self.groups: dict[str, Callable[[], GroupStatus]] = {}
         self.vips: Rows[str, VipStatus] = Rows()
-        self.listeners: Rows[tuple[str, str], ListenerStatus] = Rows()
+        self.listeners: Rows[tuple[str, str], ListenerStatus] = Rows()  # by name and "ADDRESS:PORT"
         self.problems: tuple[Problem, ...] = ()
         self.config_digest = ""
         self.published: Latest[Snapshot] = Latest(Snapshot(node=node, instance=instance))

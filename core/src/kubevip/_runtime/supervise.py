@@ -1,4 +1,8 @@
-"""Keeps a task running: logs each failure once, waits for a growing pause, and starts the task again."""
+"""Keeps a task running: logs each failure once, waits for a growing pause, and starts the task again.
+
+Every task that runs plugin code is wrapped in `supervise`, so that a failing plugin affects only its own address,
+listener or service.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ async def supervise(
     :param failed: receives each error, before the pause; the task is down from then on.
     """
     backoff = Backoff()
-    last = ""
+    last_error = ""
     while True:
         started = current_time()
         try:
@@ -71,18 +75,18 @@ async def supervise(
                 logger.error("%s stopped for good: %s", what, text)
                 await sleep_forever()
             if current_time() - started > backoff.next_seconds:
-                last = ""
+                last_error = ""
                 backoff.reset()
             pause = POLL_SECONDS if is_awaited(error) else backoff.next(rng.random())
-            if text == last:
+            if text == last_error:
                 logger.debug("%s failed again, next try in %.1f s: %s", what, pause, text)
             else:
                 logger.error(
                     "%s failed, next try in %.1f s: %s", what, pause, text, exc_info=error if unexpected else None
                 )
-            last = text
+            last_error = text
             await sleep(pause)
-        except BaseExceptionGroup as group:  # cancelled, and something failed while it unwound
+        except BaseExceptionGroup as group:  # cancelled, and something failed during the cleanup
             errors, cancellation = group.split(Exception)
             if errors is not None:
                 failed(errors)

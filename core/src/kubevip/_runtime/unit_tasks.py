@@ -1,7 +1,10 @@
 """Gives the six kinds of unit one interface, `UnitTask`, so that the reconciler treats them all alike.
 
-Each subclass connects a unit (`plan.py`) to the code that does its work, and to the state that it shares with other
-units.
+A unit is anything that runs in its own task (`plan.py`): a service, the candidacy for a group, a health check, a
+virtual IP, a listener without a virtual IP, or an agent (a plugin's background task). A service is one configured
+plugin, such as an announcer, which makes addresses reachable, or a proxy, which relays a listener's traffic.
+
+Each subclass connects a unit to the code that does its work, and to the state that it shares with other units.
 """
 
 from __future__ import annotations
@@ -127,7 +130,7 @@ class UnitTask(ABC, Generic[UnitT]):
 
 
 class _Service(UnitTask[ResolvedInstance]):
-    """Keeps an instance of a provider open."""
+    """Keeps one configured plugin open."""
 
     def __init__(self, unit: ResolvedInstance, shared: SharedState) -> None:
         super().__init__(unit, shared)
@@ -310,7 +313,7 @@ class _Listener(UnitTask[LoadBalancer]):
 
 
 class _Agent(UnitTask[AgentItem]):
-    """Runs an agent."""
+    """Runs a plugin's background task."""
 
     def __init__(self, unit: AgentItem, shared: SharedState) -> None:
         super().__init__(unit, shared)

@@ -1,8 +1,11 @@
 """The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-The task is the slow part of a failover. Usually a batch has assigned the address before this task runs, and has
-silenced the address before this task cleans up (`address_mover.py`). The task has no state variable; its state is the
-place in the code where it waits:
+A tenure is one unbroken period in which this node holds the group. The task drives the address's announcers (the
+plugins that make the network send the address's traffic to this node) and its listeners (the sockets of load balancers
+on the address). It reports problems to the group's fitness, by which the election chooses the holder.
+
+The task is slow, so `AddressMover` usually assigns the address in a batch before this task runs, and silences the
+address before this task cleans up. The task has no state variable; its state is the place in the code where it waits:
 
     state      waits in           meaning
     ---------  -----------------  ------------------------------------------------------------------------------
@@ -90,7 +93,7 @@ class VirtualIPTask:
         self._campaign = campaign
         self._announcers = tuple(announcers)
         self._context = context
-        self._facts = AddressFacts(len(announcers))
+        self._facts = AddressFacts(len(announcers))  # everything that decides the address's health
         self._reports = AddressReports(vip, campaign, fitness, context)
         self._bound = BoundListeners(vip, listeners, context, self._reports.report_listener)
         self._ready: ReadyAddress | None = None
@@ -193,7 +196,11 @@ class VirtualIPTask:
         self._publish_health()
 
     async def _with_announcers(self, closed: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
-        """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
+        """Let each announcer prepare the address, first to last; then hold the address in each tenure.
+
+        The method recurses once for each announcer, moving it from `closed` to `opened`. When an announcer closes, its
+        slot therefore cancels the work of all later announcers, too.
+        """
 
         async def with_next(announcer: Announcer) -> None:
             self._facts.is_prepared = False
@@ -204,7 +211,7 @@ class VirtualIPTask:
                     await self._with_announcers(closed[1:], with_this)
 
         if closed:
-            await closed[0].while_filled(with_next)
+            await closed[0].while_filled(with_next)  # never returns
         self._facts.is_prepared = True
         self._facts.failure = None
         self.prepared.set()
@@ -269,9 +276,9 @@ class VirtualIPTask:
                 with announcing:  # in this task, so that a failover need not wait for another one to begin
                     await self._bound.listen(tenure)
                     async with AsyncExitStack() as stack:  # one task enters and leaves it, so the order is fixed
-                        entered: list[float] = []
+                        entered: list[float] = []  # the time at which each announcer was done
                         for index, announcer in enumerate(announcers):
-                            if is_over:  # while the listeners were waited for
+                            if is_over:  # the tenure ended while this task waited
                                 break
                             announcement = announcer.announce(self._vip, tenure, partial(report, index))
                             await stack.enter_async_context(announcement)

@@ -1,4 +1,6 @@
-"""The queue that spreads the work for thousands of addresses over many turns of the event loop.
+"""Spreads the work for thousands of addresses over many turns (iterations) of the event loop.
+
+Doing all that work at once would block the loop, and the election could not renew its leases in time.
 
 The queue has two priorities. Urgent work is work that clients wait for; some of it runs in every iteration. Deferred
 work runs in portions with pauses between them, and never during a failover. It includes logging, notifying observers,

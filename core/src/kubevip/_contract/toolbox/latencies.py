@@ -1,4 +1,8 @@
-"""Counts how long answers took: a histogram for the status, and from there for metrics."""
+"""A histogram of response times with fixed buckets.
+
+Plugins record how long their requests took, and put the histogram into their status. The metrics plugin exports it from
+there to Prometheus.
+"""
 
 from __future__ import annotations
 

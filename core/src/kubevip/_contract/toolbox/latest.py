@@ -1,4 +1,6 @@
-"""A cell that holds the latest value.
+"""`Latest`, a cell that holds one value and tells other tasks when the value changes.
+
+The core and plugins use it instead of a queue wherever only the current state matters.
 
 Readers see only the newest value, so any number of values may be skipped between two reads. A new reader gets the
 current value first, so it cannot miss a change between reading and waiting.

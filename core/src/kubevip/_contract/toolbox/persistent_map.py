@@ -38,11 +38,11 @@ _NO_BRANCH: _Branch = (_NO_LEAF,) * _LEAVES
 @final
 @frozen(eq=False, repr=False)
 class PersistentMap(Mapping[K, V]):
-    """An immutable mapping with cheap successors. Iterated in the order in which its keys came, as a dict is."""
+    """An immutable mapping whose modified copies are cheap. It keeps the order of insertion, as a dict does."""
 
     _branches: tuple[_Branch, ...] = field(default=(_NO_BRANCH,) * _BRANCHES, alias="branches")
     _size: int = field(default=0, alias="size")
-    _next: int = field(default=0, alias="next")
+    _next: int = field(default=0, alias="next")  # the `order` of the next new key
 
     def __getitem__(self, key: K) -> V:
         branch, leaf = _position(key)
@@ -102,6 +102,7 @@ class PersistentMap(Mapping[K, V]):
                         yield from (key for key in {**other, **leaf} if _value(leaf, key) is not _value(other, key))
 
     def _with_leaf(self, branch: int, leaf: int, new: _Leaf) -> tuple[_Branch, ...]:
+        """Return a copy of the tree with one leaf replaced. All other branches and leaves are shared."""
         old = self._branches[branch]
         grown = (*old[:leaf], new, *old[leaf + 1 :])
         return (*self._branches[:branch], grown, *self._branches[branch + 1 :])

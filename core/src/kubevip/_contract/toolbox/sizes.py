@@ -1,12 +1,13 @@
-"""Limits on how much work the core does at once.
+"""Limits on how much work the core does at once, for nodes with thousands of addresses.
 
-A "turn" is one iteration of the event loop. These limits keep each turn short, so that leases are renewed in time.
+A "turn" is one iteration of the event loop. These limits keep each turn short, so that the election renews its leases
+in time. "Deferred work" is work that no client waits for, such as logging; see `_runtime/work_queue.py`.
 """
 
-#: Up to this many addresses or groups, each has lines of its own in the log.
+#: Up to this many addresses or groups, the log has separate lines for each; more are summarized.
 FEW = 4
 
-#: With more addresses a node starts in stages, without real time and with fewer garbage collections.
+#: With more addresses a node starts in stages, without real-time priority and with fewer garbage collections.
 MANY = 200
 
 #: The number of items that one turn handles. PER_TURN is for items that take 0.1 ms or wake a task, and CHEAP_PER_TURN
@@ -15,7 +16,7 @@ PER_TURN = 20
 CHEAP_PER_TURN = 200
 TASKS_PER_TURN = 10
 
-#: This many addresses pass from one announcer to the next at a time.
+#: During a failover, the plugins that assign and announce addresses get this many addresses in one call.
 BATCH = 128
 
 #: The pause between two turns of deferred work, which leaves the CPU to the election.

@@ -1,4 +1,8 @@
-"""Iterates over many items without keeping other tasks waiting."""
+"""Iterates over many items without keeping other tasks waiting.
+
+A "turn" is one iteration of the event loop. A long loop in one task would block all other tasks, so `in_turns` spreads
+the loop over several turns.
+"""
 
 from __future__ import annotations
 

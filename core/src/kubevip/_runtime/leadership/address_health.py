@@ -1,4 +1,8 @@
-"""The health of one virtual IP, as a pure function of what its announcers and its task know now.
+"""Computes the health of one virtual IP on this node, as a pure function of the current facts.
+
+The address's task (`virtual_ip.py`) keeps the facts, and passes the result to the group's fitness. Most facts come from
+announcers, the plugins that make the network send the address's traffic to this node. An announcer reports while the
+address is only prepared (standby), and during a tenure (a period in which this node holds the address).
 
 The reports of each announcer are kept separately. When an interface disappears, one announcer may report a failure and
 another only a minor problem. The failure then applies, whichever report came last.
@@ -63,7 +67,9 @@ class AddressFacts:
 
 
 def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *, is_exclusive: bool) -> Finding:
-    """Return the worst health of an address's announcers, with the largest `shortfall`. The first announcer wins ties.
+    """Return the worst health of an address's announcers. The first announcer wins ties.
+
+    The result has the largest `shortfall` (the share of clients that cannot reach this node) of all reports.
 
     :param standby: for each announcer, its report on the prepared address.
     :param held: for each announcer, its last report in this tenure, which replaces the other; None: it has made none.
@@ -74,7 +80,7 @@ def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *
         Finding(prepared, Origin.KNOWN_IN_ADVANCE) if reported is None else Finding(reported, Origin.REPORTED)
         for prepared, reported in zip(standby, held, strict=True)
     ]
-    health, origin = min(findings, key=_rank, default=(_HEALTHY, Origin.REPORTED))
+    health, origin = min(findings, key=_worst_first, default=(_HEALTHY, Origin.REPORTED))
     if health.is_in_use and origin is Origin.REPORTED and is_exclusive:
         return Finding(health, Origin.TRIED)
     if health.level is Level.FAILED:
@@ -85,5 +91,5 @@ def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *
     return Finding(health, Origin.REPORTED)
 
 
-def _rank(finding: Finding) -> tuple[int, bool]:
+def _worst_first(finding: Finding) -> tuple[int, bool]:
     return finding.health.level, not finding.health.reason

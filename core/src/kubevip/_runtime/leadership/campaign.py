@@ -1,5 +1,9 @@
 """Runs this node's candidacy for a group, and turns the election's reports into tenures.
 
+The group's task (`group.py`) calls `Campaign.run`. The election plugin then reports `Leading` or `Following`, and the
+campaign tells the `AddressMover` to assign or silence the group's addresses. "Guarded work" is any other work that may
+run only while this node leads, such as a plugin's background task.
+
 A tenure is one uninterrupted period of leadership. All work that depends on a tenure finishes before the election
 releases the lease, whether the tenure ends by cancellation, by expiry, by a lost election or by an error of that work.
 There is one exception: an election that fails raises without releasing, and the core stops the work afterwards.
@@ -58,7 +62,7 @@ class Campaign:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether `run` runs, and has not begun to unwind."""
+        """Whether `run` is active, and has not begun to stop."""
         return self._tasks is not None
 
     async def run(
@@ -117,7 +121,7 @@ class Campaign:
                 self._end()
                 await self._wait_until_silent()
                 self.leadership.set(Following())
-                scope.cancel()  # no address answers: release
+                scope.cancel()  # no address answers any more, so the election may release the lease
 
     async def while_leading(self, guarded: Callable[[Tenure], Awaitable[None]]) -> None:
         """Run `guarded(tenure)` in each tenure; cancel it when the tenure ends.
@@ -129,14 +133,18 @@ class Campaign:
         await self._tenures.while_filled(guarded, test=lambda tenure: tenure.remaining_seconds > 0)
 
     def _report(self, now: Leadership) -> None:
+        """Apply a report of the election: renew the current tenure, or end it and perhaps begin the next tenure."""
         held = self.tenure.value
+        # An expired tenure cannot be renewed, even before its timer fires, because its users have given up by now.
         if isinstance(now, Leading) and held is not None and held.term == now.term and held.remaining_seconds > 0:
             held._set_rank(now.rank, now.is_draining)
             if now.lease is not held.lease:
                 held._move(now.valid_until)  # renewed, shortened, or (in the past) ended
                 if held.shares_lease:
                     self._set_timer(held)
-            return  # an expired tenure is over even before its timer fires: its users have given up by now
+            return
+
+        # The report is no renewal, so any current tenure is over.
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
             begun = Tenure(

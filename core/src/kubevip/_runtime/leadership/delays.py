@@ -1,4 +1,8 @@
-"""Decides when a reported condition starts to affect the fitness. All such delays are in this module. No I/O.
+"""Delays changes of health before they affect this node's fitness, so that groups do not flap. No I/O.
+
+Fitness is the number from 0 to 100 by which elections choose the holder of a group. `fitness.py` keeps one
+`DelayedCondition` for each part (an address, listener, health check or node-wide component) that the fitness depends
+on. The holder is the node that answers for the group's addresses; all other nodes are on standby.
 
 A fault that affects all nodes must not cause a failover, although the nodes notice it at different times. Therefore:
 
@@ -52,9 +56,9 @@ class DelayedCondition:
 
     address: str = ""
     counted: Condition = HEALTHY
-    _fall: _Pending | None = None
+    _worse: _Pending | None = None
     """A worse condition, and the time at which it counts on a holder."""
-    _rises: list[_Pending] = field(factory=list[_Pending])
+    _better: list[_Pending] = field(factory=list[_Pending])
     """Better conditions in rising order, each with the time since which the part has been at least that healthy."""
     is_up: bool = False
     """Whether the part is an address that is up."""
@@ -65,26 +69,26 @@ class DelayedCondition:
 
     def report(self, condition: Condition, now: float, settle_seconds: float = 0.0) -> None:
         """Record the part's newest condition."""
-        due = min(now + settle_seconds, math.inf if self._fall is None else self._fall.time)
-        self._fall = None
+        due = min(now + settle_seconds, math.inf if self._worse is None else self._worse.time)
+        self._worse = None
         if self.is_up and self._healthy_since is None and condition.level > Level.FAILED:
             self._healthy_since = now
         if condition.rank > self.counted.rank:
             since = now
-            while self._rises and self._rises[-1].condition.rank >= condition.rank:
-                since, _ = self._rises.pop()  # the part got worse again, but was at least this healthy all the time
-            self._rises.append(_Pending(since, condition))
+            while self._better and self._better[-1].condition.rank >= condition.rank:
+                since, _ = self._better.pop()  # the part got worse again, but was at least this healthy all the time
+            self._better.append(_Pending(since, condition))
             return
-        self._rises.clear()
+        self._better.clear()
         if condition.rank < self.counted.rank:
-            self._fall = _Pending(due, condition)
+            self._worse = _Pending(due, condition)
         else:
             self.counted = condition
 
     def note_failed_try(self, now: float) -> None:
         """Lengthen the delay of an address that has failed in a tenure. Call it before the report of that failure."""
         self._reset_retry_delay(now)
-        if self.counted.level > Level.FAILED and self._fall is None:  # else it is still the same failure
+        if self.counted.level > Level.FAILED and self._worse is None:  # else it is still the same failure
             before = self._retry_seconds
             self._retry_seconds = RISE_SECONDS if before is None else min(before * GROWTH, MAX_RISE_SECONDS)
 
@@ -98,17 +102,17 @@ class DelayedCondition:
 
     def advance(self, now: float, role: Role) -> float:
         """Apply the reports whose delay is over; return when the next report is due, which may be infinite."""
-        if self._fall is not None:
-            due, condition = self._fall
+        if self._worse is not None:
+            due, condition = self._worse
             if role.is_holder and now < due:
                 return due
-            self._fall = None
+            self._worse = None
             self.counted = condition
-        while self._rises:
-            due = self._rises[0].time + self._rise_seconds(role)
+        while self._better:
+            due = self._better[0].time + self._rise_seconds(role)
             if now < due:
                 return due
-            _, self.counted = self._rises.pop(0)
+            _, self.counted = self._better.pop(0)
         return math.inf
 
     def _rise_seconds(self, role: Role) -> float:

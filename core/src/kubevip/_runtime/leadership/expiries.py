@@ -1,4 +1,8 @@
-"""Timers for the ends of tenures. Tenures that end together share one, so no group needs a task."""
+"""Timers that end a tenure (a period in which this node holds a group) when its lease expires.
+
+Each group's `Campaign` registers its tenure here. Thousands of groups may share one lease, so tenures that end at the
+same time share one timer, and no group needs a task of its own.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,7 @@ class Expiries:
 
     def __init__(self, tasks: TaskGroup) -> None:
         self._tasks = tasks
+        # For each lease and end time: the scope of the waiting task, and the callback of each tenure.
         self._timers: dict[tuple[Lease, float], tuple[CancelScope, dict[Tenure, Callable[[], None]]]] = {}
 
     def watch(self, tenure: Tenure, expired: Callable[[], None]) -> Callable[[], None]:
@@ -43,6 +48,7 @@ class Expiries:
 
 
 async def _wait(lease: Lease, timer: CancelScope, watched: dict[Tenure, Callable[[], None]]) -> None:
+    """Wait for the lease to expire or for the deadline of `timer`, then call the callbacks that are left."""
     with timer:
         await lease.wait_until_over()
     for expired in tuple(watched.values()):

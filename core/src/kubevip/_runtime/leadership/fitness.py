@@ -1,10 +1,11 @@
-"""Computes a node's fitness: a number that says how well the node could serve a group.
+"""Computes this node's fitness: a number from 0 to 100 that says how well the node could serve a group.
 
-Elections compare this number; see `abc.SupportsFitness`.
+Elections compare this number, and move the group to a fitter node; see `abc.SupportsFitness`.
 
-The fitness depends on the group's parts: addresses, listeners, health checks and node-wide components. This module only
-connects two others: it delays each report (`delays.py`), stores it as a fact, and publishes the number that follows
-from the facts (`rating.py`). Each part has exactly one reporter, so no report overwrites another.
+The fitness depends on the group's "parts": its addresses, listeners and health checks, and node-wide components. Each
+part has a name such as "vip api", and exactly one task that reports its health, so no report overwrites another. This
+module delays each report (`delays.py`), stores it as a fact, and publishes the number that follows from the facts
+(`rating.py`). The results are `Latest` cells, which call their followers when they change.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: A `Health.shortfall` that is larger than any group can lose. Reporting it makes this node the last choice.
+#: A `Health.shortfall` (share of lost clients) larger than any group can lose. It makes this node the last choice.
 TOTAL_LOSS = 1e6
 
 #: The parts by which `kubevip drain` and a source lower the fitness on purpose.
@@ -42,10 +43,10 @@ class Fitness:
     def __init__(self, tenure: Latest[Tenure | None] | None = None) -> None:
         self.value = Latest(int(Level.GOOD))
         self.offered = Latest(int(Level.GOOD))
-        self.without_checks = Latest(int(Level.GOOD))
-        self.weights = Latest(0)
-        self.is_drained = Latest(False)
-        self.is_second_choice = Latest(False)
+        self.without_checks = Latest(int(Level.GOOD))  # the fitness if all health checks passed
+        self.weights = Latest(0)  # the sum of the weighted checks, for elections with priorities
+        self.is_drained = Latest(False)  # whether the fitness is 0 on purpose
+        self.is_second_choice = Latest(False)  # whether the fitness is halved on purpose
         self.passes_checks = Latest(True)
         self.pending_checks = Latest(frozenset[str]())
         """The health checks that have not answered yet, and are presumed to pass."""
@@ -56,7 +57,7 @@ class Fitness:
         self._facts = Facts()
         self._parts: dict[str, DelayedCondition] = {}
         self._timers: list[tuple[float, str]] = []  # a heap of the parts that wait; an entry may be obsolete
-        self._not_up: set[str] = set()
+        self._not_up: set[str] = set()  # the addresses that are not assigned to this node
         if tenure is not None:
             tenure.follow(self._note_tenure)
             self._note_tenure(tenure.value)
@@ -88,7 +89,7 @@ class Fitness:
     # Addresses, listeners, and parts of the node
 
     def expect(self, address: str, *, moves_group: bool = True) -> None:
-        """Note that the part `address` is an address of the group, and whether its failure is a reason to move."""
+        """Register the part `address` as an address of the group, and whether its failure is a reason to move."""
         if not self._delayed(address).is_up:
             self._not_up.add(address)
         self._facts.set_address(address, moves_group)
@@ -100,8 +101,10 @@ class Fitness:
         condition = Condition(int(health.level), 0.0 if has_failed else 1 - health.shortfall, health.reason)
         if has_failed and self._facts.is_address(part):
             self._report_failed_try(part, condition, max(health.settle_seconds, LINK_SETTLE_SECONDS))
+        elif address and self.has_many_holders:
+            self._report(part, condition, 0.0, address)
         else:
-            self._report(part, condition, 0.0 if address and self.has_many_holders else health.settle_seconds, address)
+            self._report(part, condition, health.settle_seconds, address)
 
     def refuse(self, address: str, reason: str, *, is_known_in_advance: bool) -> None:
         """Record that this node cannot hold an address.
@@ -132,7 +135,7 @@ class Fitness:
         self._advance(address)
 
     def set_choice(self, *, is_drained: bool = False, is_second: bool = False, is_last: bool = False) -> None:
-        """Lower the fitness on purpose, as the flags of `Group` say. Without a reason: it is no problem."""
+        """Lower the fitness on purpose, as the flags of `Group` say. The status does not show this as a problem."""
         level: int = Level.GOOD
         if is_drained:
             level = Level.FAILED
@@ -186,6 +189,7 @@ class Fitness:
             self._advance_timers(current_time())
 
     def _delayed(self, part: str, address: str = "") -> DelayedCondition:
+        """Return the delayed reports of a part, and register the part if it is new."""
         if part not in self._parts:
             self._parts[part] = DelayedCondition(address)
             if address:  # a healthy listener counts too, as one of the address's ports
@@ -208,6 +212,7 @@ class Fitness:
             self._publish()
 
     def _advance_timers(self, until: float) -> None:
+        """Advance all parts whose timers are due by the time `until`."""
         due: dict[str, None] = {}
         while self._timers and self._timers[0][0] <= until:
             _, part = heapq.heappop(self._timers)

@@ -1,4 +1,12 @@
-"""The task of one group: it takes part in the election, and steps down while this node cannot serve the group."""
+"""The task of one group (virtual IPs that fail over together): it makes this node a candidate in the election.
+
+The reconciler runs one `GroupTask` for each group. The task waits until the group's announcers (the plugins that make
+its addresses reachable) and its election are open, and then runs the `Campaign`. It logs each change of leadership.
+
+The task also steps down while this node is unfit, which means that its fitness (0 to 100: how much of the group it can
+serve) is 0. An unfit node still holds the group if no other node can. With `whenUnfit: withdraw` it does not: a node
+that fails a health check is then "barred" from holding the group.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +78,7 @@ class GroupStates(dict[str, GroupState]):
 
     def __init__(self, mover: AddressMover) -> None:
         self._mover = mover
-        self._unhealthy: dict[str, Health] = {}
+        self._unhealthy: dict[str, Health] = {}  # the node-wide components that have a problem, by name
         self._unhealthy_since: dict[str, float] = {}
 
     def __missing__(self, group: str) -> GroupState:
@@ -91,7 +99,8 @@ class GroupStates(dict[str, GroupState]):
             self._unhealthy_since[part] = since
         # A long fault may have affected all nodes, so the recovery from it is delayed like any other recovery. The end
         # of a drain applies at once.
-        is_counted = part in self._unhealthy or 0 < before.settle_seconds < current_time() - since
+        was_long_fault = 0 < before.settle_seconds < current_time() - since
+        is_counted = part in self._unhealthy or was_long_fault
         for group_state in self.values():
             if is_counted:
                 group_state.fitness.report(part, health)
@@ -122,10 +131,10 @@ class GroupTask:
         self._vips = vips
         self._stalls = context.stalls
         self._problem = ""
-        self._following = ExitStack()
+        self._following = ExitStack()  # unsubscribes from the announcers that an edit has added
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
-        self._reported: Leadership = Following()
+        self._reported: Leadership = Following()  # the last leadership that was logged
         self._unreported: list[tuple[Leadership, str]] = []  # each with the reason why the candidacy ended, if it did
         self._store.groups[group.name] = self._status
         group_state.fitness.has_many_holders = group.has_many_holders
@@ -135,15 +144,15 @@ class GroupTask:
         """Be a candidate until cancelled. On return the addresses are silenced, and the lease is released."""
         fitness = self._state.fitness
 
-        def count_delayed(delays: int) -> None:
+        def start_delay_task(delays: int) -> None:
             if delays:  # most groups never have a delayed report, and need no task for that
                 stop_following()
                 tg.start_soon(fitness.run)
 
         try:
             async with create_task_group() as tg:
-                stop_following = fitness.delays.follow(count_delayed)
-                count_delayed(fitness.delays.value)
+                stop_following = fitness.delays.follow(start_delay_task)
+                start_delay_task(fitness.delays.value)
                 stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
                 if self._group.withdraws_when_unfit and not self._group.has_many_holders:
                     tg.start_soon(self._confirm_holders)
@@ -222,21 +231,21 @@ class GroupTask:
         if supports(election, SupportsFitness) and not self._group.withdraws_when_unfit:
             await campaign()
             return
-        hold = 0.0  # the first time, an unfit leader steps down at once
+        hold_seconds = 0.0  # the first time, an unfit leader steps down at once
         while True:
             candidacy = CancelScope()
             async with create_task_group() as tg:
                 tg.start_soon(self._leave_when_barred, candidacy)
                 if not supports(election, SupportsFitness):
-                    tg.start_soon(self._step_down_when_unfit, candidacy, hold)
+                    tg.start_soon(self._step_down_when_unfit, candidacy, hold_seconds)
                 with candidacy:
                     await campaign(accept=partial(self._accept, candidacy))
                 tg.cancel_scope.cancel()
-            if self._is_barred:  # rejoin after a while anyway, because only a candidate learns the holder
+            if self._is_barred:  # rejoin after a while anyway, because only a candidate learns who the holder is
                 with move_on_after(BARRED_SECONDS):
                     await fitness.passes_checks.wait_until(bool)
                 continue
-            hold = HOLD_SECONDS
+            hold_seconds = HOLD_SECONDS
             name = self._group.name
             reason = fitness.reason
             logger.warning("stepping down group=%s seconds=%.0f reason=%r", name, STEP_DOWN_SECONDS, reason)
@@ -249,6 +258,7 @@ class GroupTask:
         return not self._is_barred
 
     async def _leave_when_barred(self, candidacy: CancelScope) -> None:
+        """End the candidacy if a health check fails while this node leads, and the group withdraws when unfit."""
         while self._state.campaign.tenure.value is None or self._accept(candidacy):
             await self._state.fitness.passes_checks.wait_for_change(self._state.fitness.passes_checks.value)
 
@@ -298,6 +308,7 @@ class GroupTask:
         return f"this node is unfit: {fitness.reason}" if fitness.value.value == 0 else ""
 
     def _note_leadership(self, now: Leadership) -> None:
+        """Queue a change of leadership for the log. It is written later, so that logging does not delay a failover."""
         self._stalls.wake()  # not through the queue, which waits for a failover that hangs
         if not self.is_stopping:
             self._unreported.append((now, self._why_not_candidate()))
@@ -364,6 +375,7 @@ class GroupTask:
             await leadership.wait_for_change(now)
 
     def _why_nobody_leads(self) -> str:
+        """Return the reason why no holder is known, for the log; "" if there is none."""
         election = self._election.content.value
         if election is None:
             return f"election {self._group.election} is not open"
@@ -380,6 +392,7 @@ class GroupTask:
         self._store.touch()
 
     def _status(self) -> GroupStatus:
+        """Return the group's row of the status."""
         tenure = self._state.campaign.tenure.value
         now = self._state.campaign.leadership.value
         fitness = self._state.fitness

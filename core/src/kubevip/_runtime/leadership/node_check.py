@@ -1,4 +1,9 @@
-"""Runs each health check of a group in its own task, so that a slow probe never delays a lease renewal."""
+"""Runs each health check of a group in its own task, so that a slow probe never delays a lease renewal.
+
+A health check probes this node through a check plugin (`tcp`, `http`, `exec`, ...). The result goes into the node's
+fitness, the number by which the election chooses the group's holder. A failed check makes the node unfit for the group.
+A check with a weight only changes the node's priority.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +66,7 @@ class NodeCheckTask:
     def __init__(
         self, group: str, check: NodeCheck, slot: Slot[Check], fitness: Fitness, context: Context, number: int = 1
     ) -> None:
+        # The name of this check in the group's fitness and in the log.
         self._part = "health check" if number == 1 else f"health check {number}"
         self._group = group
         self._check = check
@@ -70,11 +76,11 @@ class NodeCheckTask:
         self._store = context.store
         self._observers = context.observers
         self._rng = context.rng
-        self._failure: str | None = None
+        self._failure: str | None = None  # why the check fails; None while it passes
         fitness.expected_healthy.pop(self._part, None)
         if check.expect_healthy is not None:
             fitness.expected_healthy[self._part] = check.expect_healthy
-        if check.weight:  # an edit may have given it that
+        if check.weight:  # clear any earlier failure, because an edit may just have added the weight
             fitness.report_check(self._part, None, last_probe_failed=False)
             fitness.report_weight(self._part, max(check.weight, 0))
         else:
@@ -96,6 +102,7 @@ class NodeCheckTask:
         self._store.touch()
 
     async def _watch(self, check: Check) -> None:
+        """Probe at each interval, or earlier when the plugin says that its last result is stale."""
         while True:
             due = current_time() + self._check.interval_seconds
             result = await self._probe(check)
@@ -110,6 +117,7 @@ class NodeCheckTask:
         return CheckResult(is_good=False, reason=f"no answer within {self._check.timeout_seconds:g} s")
 
     def _count(self, result: CheckResult) -> None:
+        """Apply the result of one probe to the group's fitness."""
         if self._counter.count(result.is_good, is_certain=result.is_certain):
             self._change_state(result)
         weight = self._check.weight

@@ -1,4 +1,7 @@
-"""The fitness of a node for one group, as a pure function of the current facts. No clock, and no history.
+"""Computes a node's fitness for one group, as a pure function of the current facts. No clock, and no history.
+
+Fitness is the number by which elections choose the holder of a group: 0 is unfit, 1 to 49 serves only some clients, and
+50 to 100 serves all clients. `fitness.py` feeds the facts in and publishes the result.
 
 A group has parts: addresses, their listeners, health checks, and node-wide components. Each part has one `Condition`.
 `find_loss` computes how much service the group loses through one address with its listeners, or through one other part.
@@ -71,10 +74,10 @@ class Role(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """What one address with its listeners, or one other part, costs the group."""
+    """How much service the group loses through one address with its listeners, or through one other part."""
 
     level: int
-    """The highest fitness that it leaves the node, apart from checks."""
+    """The highest fitness that the node can have with this loss, apart from checks."""
     fails_check: bool = False
     is_address: bool = False
     is_down: bool = False
@@ -87,13 +90,17 @@ class Loss(NamedTuple):
 
 
 class Rating(NamedTuple):
-    """The result of `rate`; `Candidacy` explains the numbers."""
+    """The result of `rate`: the numbers that the election gets."""
 
     value: int
+    """The fitness."""
     offered: int
+    """The fitness that the election sees: 0 on a standby node whose last probe failed, otherwise `value`."""
     without_checks: int
+    """The fitness if all health checks passed."""
     passes_checks: bool
     weights: int
+    """The sum of the weights of the checks, for elections with priorities."""
 
 
 def find_loss(own: Condition, listeners: Collection[Condition], moves_group: bool | None) -> Loss:
@@ -118,7 +125,7 @@ def find_loss(own: Condition, listeners: Collection[Condition], moves_group: boo
 
 
 def _level_of(condition: Condition, moves_group: bool | None) -> int:
-    """Return the level that a part leaves the node. An address that is down counts by its lost ports instead."""
+    """Return the highest fitness that a part allows. An address that is down counts by its lost ports instead."""
     if moves_group is None or condition.level > Level.FAILED:
         return condition.level
     return int(Level.FAILED) if condition.level == STALLED and moves_group else SERVES_ALL
@@ -169,8 +176,8 @@ class Facts:
     def __init__(self) -> None:
         self.role = Role()
         self.checks: dict[str, Check] = {}
-        self._subjects: dict[str, _Subject] = {}
-        self._losses = Counter[Loss]()
+        self._subjects: dict[str, _Subject] = {}  # by the name of the address or other part
+        self._losses = Counter[Loss]()  # how many subjects have each loss
         self._unhealthy: dict[str, Condition] = {}
 
     def is_address(self, part: str) -> bool:
@@ -207,7 +214,7 @@ class Facts:
 
     def find_reason(self, ignored: Collection[str] = ()) -> str:
         """Name the worst part that is not `ignored`, and its fault; of equally bad parts, the first by name."""
-        ranked: list[tuple[int, bool, float, str, str]] = []
+        ranked: list[tuple[int, bool, float, str, str]] = []  # sorts the worst part first
         for part, condition in self._unhealthy.items():
             if part in ignored:
                 continue

@@ -1,8 +1,9 @@
-"""Notices that this node leads a group, and one of its addresses or listeners neither comes up nor fails.
+"""Detects a stall: this node holds a group, but one of its addresses or listeners neither comes up nor fails.
 
-An announcer or a proxy that fails reports an error. A plugin that hangs reports nothing, and its node would keep the
-group for ever. This module therefore polls each address once a second for what it is waiting for. That detects a hang
-whatever its cause is.
+A plugin that fails to assign an address or to open a listener reports an error. A plugin that hangs reports nothing,
+and its node would keep the group for ever. `StallWatch` therefore asks the task of each address once a second what it
+is waiting for. That detects a hang whatever its cause is. A stalled address makes the node unfit, so the group moves to
+another node. Waits are counted for each tenure (one unbroken period in which this node holds the group).
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class StallWatch:
     """Watches `addresses` while `run` runs. It sleeps while no address waits and nothing changes."""
 
     def __init__(self) -> None:
-        self.addresses: dict[Watched, None] = {}
+        self.addresses: dict[Watched, None] = {}  # an ordered set; each address's task adds itself
         self._waiting: dict[Watched, _Waiting] = {}
         self._woken = Event()
 
@@ -86,8 +87,8 @@ class StallWatch:
         """Report the addresses that have stalled or recovered since the last poll."""
         found = [(address, address.find_wait()) async for address in in_turns(tuple(self.addresses), CHEAP_PER_TURN)]
         waits = {address: wait for address, wait in found if wait is not None}
-        over = [it for it, known in self._waiting.items() if it not in waits or waits[it].tenure is not known.tenure]
-        for address in over:
+        ended = [it for it, known in self._waiting.items() if it not in waits or waits[it].tenure is not known.tenure]
+        for address in ended:
             if self._waiting.pop(address).has_stalled:
                 address.note_stall("")
         stalled: list[tuple[Wait, str]] = []
@@ -95,7 +96,7 @@ class StallWatch:
             known = self._waiting.get(address)
             if known is None:
                 self._waiting[address] = _Waiting(wait.tenure)
-            elif not over and not known.has_stalled:
+            elif not ended and not known.has_stalled:  # if another wait has ended, the node is making progress
                 known.seconds += POLL_SECONDS
                 limit = round(STALL_SECONDS + wait.extra_seconds)
                 if known.seconds >= limit:

@@ -1,1 +1,1 @@
-"""Reports what the tasks do: to the status, the log, the observers and the fitness of groups."""
+"""Reports what the runtime's tasks do: to the status, the log, the plugins that observe events, and the elections."""

@@ -1,4 +1,9 @@
-"""Reports the state of one virtual IP to the status, the log, the observers, and the fitness of its group."""
+"""Reports the state of one virtual IP, so that the address's task (`virtual_ip.py`) has only the control flow.
+
+Each change goes to the node's status, to the log, to the observers (plugins that receive events), and to the group's
+fitness (the number by which the election chooses the holder). A tenure is one unbroken period in which this node holds
+the group. When the address comes up in a new tenure, this module also measures the outage.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ logger = logging.getLogger("kubevip.vip")
 
 
 class AddressReports:
-    """Reports for one task of a virtual IP."""
+    """Publishes the changes of one virtual IP for its task."""
 
     def __init__(self, vip: VirtualIP, campaign: Campaign, fitness: Fitness, context: Context) -> None:
         self.part = f"vip {vip.name}"
@@ -52,7 +57,7 @@ class AddressReports:
         self._fitness.expect(self.part, moves_group=vip.moves_group)
 
     def close(self) -> None:
-        """Take the address out of its group's fitness, and retire."""
+        """Take the address out of its group's fitness, and stop updating the status and the fitness."""
         if not self.is_retired:
             self._fitness.forget(self.part)
         self.is_retired = True
@@ -67,8 +72,9 @@ class AddressReports:
         return self._is_held and self._last_announced_in is tenure
 
     def report_announced(self, tenure: Tenure, announced_at: Sequence[float]) -> None:
-        """Report that the address is up; `announced_at` has the time at which each announcer was done."""
+        """Report that the address is up; `announced_at` has the time at which each announcing plugin was done."""
         vip = self._vip
+        # An address that was added or restarted during the tenure was not part of the failover.
         ends_outage = self._configured_at <= tenure.began_at and self._last_announced_in is not tenure
         outage = _measure_outage(tenure, announced_at) if ends_outage else None
         outage_ms = outage.parts if outage is not None else ()
@@ -156,6 +162,7 @@ def _measure_outage(tenure: Tenure, announced_at: Sequence[float]) -> Outage | N
     if cause is None or cause.silent_since is None or not announced_at:
         return None
     candidate_at = cause.silent_since if cause.stood_at is None else cause.stood_at
+    # The phases between these times are detecting, electing, adding and announcing.
     times = (cause.silent_since, candidate_at, tenure.began_at, announced_at[0], announced_at[-1])
     parts = tuple(1000 * max(after - before, 0.0) for before, after in pairwise(times))
     return Outage(milliseconds=sum(parts), parts=parts, how="")

@@ -1,4 +1,8 @@
-"""Reports which edited configuration keys caused a restart that clients notice. The manual lists these keys."""
+"""Tells the operator which edited configuration keys caused a restart that clients notice.
+
+Most edits apply without downtime. When the reconciler has to restart an election, an address or a listener instead, it
+records that here. The warning goes to the log, and `kubevip reload` prints it. The manual lists these keys.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +41,11 @@ Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
 
 
 class Interruptions(list[str]):
-    """A line for each interruption that the last edit of the file has cost, until `kubevip reload` has shown it."""
+    """The warnings about the last edit of the file, one for each restart, until `kubevip reload` prints them."""
 
     def note(self, item: Item, keys: Sequence[str], effect: str) -> None:
         """Record that the edit of `keys` has `effect`. Kubernetes objects are ignored, because they change often."""
+        # Only an item of a file has a line number.
         if item.places.root.line:
             self.append(f"{item.places.root}: the edit of {', '.join(dict.fromkeys(keys))} interrupts: {effect}")
             logger.warning("%s", self[-1])
@@ -56,7 +61,8 @@ class Interruptions(list[str]):
             self.note(new, keys, effect)
 
 
-def _changed_keys(old: Any, new: Any) -> list[str]:  # Any: two values of one attrs class
+def _changed_keys(old: Any, new: Any) -> list[str]:  # Any: two values of the same attrs class
+    """Return the configuration keys of the fields in which `old` and `new` differ."""
     changed = [key_of(it) for it in fields(old.__class__) if it.eq and getattr(old, it.name) != getattr(new, it.name)]
     inner = _changed_keys(old.placement, new.placement) if isinstance(old, Group) else []
     return [key for key in (*changed, *inner) if key != "placement"]

@@ -1,4 +1,8 @@
-"""Reports the state of one listener to the node's status, and to the fitness of the groups that it serves."""
+"""Reports the state of one listener (the listening socket of a load balancer) for its task, `listener.py`.
+
+The listener has a row in the node's status. Its problems also lower this node's fitness (the number by which elections
+choose a holder), so that the groups that it serves can move to a node whose listener works.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +74,7 @@ class ListenerReports:
         health = self.proxy_health
         problem = health.problem
         if not problem and health.shortfall:
+            # `shortfall` is the share of routes that refuse their clients.
             problem = "no backend of some of its routes answers"
         level = Level.FAILED if health.is_broken else Level.DEGRADED
         self.update_fitness(problem, level, lost=health.is_unusable or health.shortfall)

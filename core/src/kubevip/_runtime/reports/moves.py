@@ -1,7 +1,8 @@
-"""The events that the runtime reports while groups and addresses move between nodes.
+"""The events that the runtime reports while groups of virtual IPs move between nodes.
 
-Only the core's own observers get these events (`_daemon/events`), and turn them into log lines and into the events that
-plugins see. The events are tuples, because a large failover reports thousands of them.
+The tasks of groups and addresses send these events to the core's own loggers (`_daemon/events`), which turn them into
+log lines and into the events that plugins see. The holder of a group is the node that answers for its addresses. The
+events are tuples, because a large failover reports thousands of them.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ class HolderChanged(NamedTuple):
     """Returns why no holder is known."""
     cause: Cause | None = None
     withdraws_when_unfit: bool = False
+    """Whether the group has `whenUnfit: withdraw`, so that a failed health check ends a candidacy."""
     is_lost: bool = False
     """Whether this node held the group until now, and did not mean to give it away."""
     why_not_candidate: str = ""
@@ -54,6 +56,7 @@ class GroupQueued(NamedTuple):
 
     group: str
     is_taking: bool
+    """True if the addresses come to this node, False if they leave it."""
 
 
 class BatchMoved(NamedTuple):
@@ -62,6 +65,7 @@ class BatchMoved(NamedTuple):
     addresses: int
     began: float
     is_taking: bool
+    """True if the addresses came to this node, False if they left it."""
 
 
 MoveEvent = HolderChanged | LeadershipEnded | CandidacyEnded | AddressAnnounced | GroupQueued | BatchMoved
