@@ -1,8 +1,9 @@
-"""kubevip: a virtual IP address that always has a holder, and a load balancer on it.
+"""kubevip: a virtual IP address that fails over between machines, and a load balancer on it.
 
-Plugins import from this module the hook marker, the provider descriptors, the values that pass between core and
-plugins. `kubevip.abc` holds the protocols with their duties, `kubevip.hookspecs` the hooks, `kubevip.errors` the
-errors, `kubevip.testing` the conformance kit. Everything else is private.
+This module is the main API for plugins. It exports the hook marker `hookimpl`, the `Provider` by which a plugin
+describes a service that it offers, and the values that pass between the core and plugins. `kubevip.abc` has the
+protocols that plugins implement, `kubevip.hookspecs` the hooks, `kubevip.errors` the errors, and `kubevip.testing` the
+test kit. Modules whose names begin with an underscore are private.
 
 Each name is imported when it is first used, so that `kubevip status` does not load the modules of a daemon.
 """
@@ -152,6 +153,7 @@ _MODULES = ("abc", "errors", "hookspecs")
 
 
 def __getattr__(name: str) -> object:
+    """Import a public name or submodule on its first use (PEP 562)."""
     if name in _MODULES:
         return import_module(f"{__name__}.{name}")
     if name not in _HOMES:

@@ -1,6 +1,8 @@
-"""`python -m kubevip` is the command `kubevip`.
+"""The entry point of `python -m kubevip`, which does the same as the command `kubevip`.
 
-`run` becomes the keeper, which starts this module again as its child, the control process.
+For `run`, this process replaces itself with the keeper, the small parent process that restarts the daemon after a
+crash. The keeper then starts this module again as its child, with `KEEPER_VARIABLE` set, and that child is the daemon
+itself. `--rehearse` is the trial start before an upgrade, which needs no keeper.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ def main() -> int:
     """Run the command line of this process; return its exit status."""
     arguments = sys.argv[1:]
     if arguments[:1] == ["run"] and KEEPER_VARIABLE not in os.environ and "--rehearse" not in arguments:
-        # Executed, not called: the keeper runs for as long as the daemon, and has to stay small.
+        # exec drops the modules loaded so far, because the keeper runs as long as the daemon and must stay small.
         os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments])
     from kubevip._cli.main import run_as_process
 

@@ -1,5 +1,18 @@
 """The protocols that plugins implement, with the duties of both sides.
 
+A plugin offers each of its services as a `Provider`. The core opens one instance of the service for each section of the
+configuration that names the provider. There are seven kinds of service:
+- an `Election` decides which node holds a group of virtual IPs;
+- an `Announcer` makes the network send a virtual IP's traffic to this node;
+- a `Proxy` relays the traffic of a load balancer;
+- a `ConfigSource` publishes configuration;
+- an `Agent` runs in the background;
+- a `Check` probes health;
+- an `Observer` receives events.
+
+A tenure is one unbroken period in which this node holds a group. Fitness is a number from 0 to 100 that says how much
+of a group a node could serve. A bound listener is a load balancer's socket on a virtual IP.
+
 The protocols are structural, so a plugin inherits nothing. Adding a method would break third-party plugins, so each new
 capability is a separate optional protocol (`Supports...`), which the core detects with `isinstance`. Services have two
 shapes: a service that reports has `async def run(...)`, and a service that holds a resource is an async context

@@ -1,4 +1,8 @@
-"""Tools for commands that read a configuration as the daemon would, describe the command line, or print YAML."""
+"""The public API for plugins that add a subcommand to `kubevip`. This module only re-exports names.
+
+`survey` reads and validates a configuration as the daemon would, `whole_parser` describes the command line, and
+`needs_quotes` helps to print YAML.
+"""
 
 from kubevip._cli.main import add_configuration_arguments, whole_parser
 from kubevip._cli.quoting import needs_quotes

@@ -1,4 +1,8 @@
-"""Client of the control socket of a running daemon: for commands, and for programs that follow the election."""
+"""The client of a running daemon's control socket (a Unix socket in its state directory; one line of JSON each way).
+
+Commands use `Client`. Other programs use `follow` or `holding` to learn when this node holds a group of virtual IPs,
+for example to run a job on only one node.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +67,7 @@ class Client:
     ) -> object:
         """Ask the daemon to carry out `verb`; return its answer, JSON-compatible values.
 
-        :param target: kind and name of the instance that is to answer, ("election", "raft"); None: the daemon itself.
+        :param target: kind and name of the service that is to answer, ("election", "raft"); None: the daemon itself.
         :raises NoDaemonError: when no daemon answers in time.
         :raises NotPermittedError: when this user may not connect to the daemon.
         :raises ControlError: when the daemon refuses, with its own message, or when its answer is malformed.
@@ -86,7 +90,7 @@ class Client:
             raise NoDaemonError(
                 f"the daemon at {self.path} has not answered within {self._timeout_seconds:g} s{who}"
             ) from exc
-        except BlockingIOError as exc:  # a full backlog, in the words of unix(7)
+        except BlockingIOError as exc:  # the socket's backlog is full (unix(7))
             raise ControlError(f"the daemon at {self.path} is busy: too many clients wait; try again") from exc
         except (ConnectionError, FileNotFoundError, NotADirectoryError) as exc:
             raise NoDaemonError(f"no daemon answers at {self.path}: {exc.strerror}; is `kubevip run` running?") from exc
@@ -117,14 +121,15 @@ class Client:
 def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str, GroupRow]]:
     """Yield the daemon's groups by name, or only `group`: after each change, and at least once a second. Blocks.
 
-    `is_leading` says that this node holds the group: it leads, and an address of the group is up. No group is yielded
-    while the daemon is down, or has not answered within its lease.
+    `is_leading` becomes true when this node leads the group and an address of the group is up, or the group has no
+    address. It then stays true until this node stops leading, even if the addresses go down meanwhile. No group is
+    yielded while the daemon is down, or has not answered within its lease.
 
     :param place: the state directory.
     :raises NotPermittedError: when this user may not connect to the daemon.
     :raises ControlError: when the daemon is too old for this.
     """
-    held = dict[str, int]()
+    held = dict[str, int]()  # the term of each group that this node holds
     changes = None
     lease_seconds = 2.0
     warn_at = time.monotonic() + _WARN_AFTER_SECONDS
@@ -140,7 +145,7 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
             changes = cast("dict[str, object]", answer)["changes"]
             led = {it.name: it.term for it in status.groups if it.is_leading and it.lease_seconds_left != 0}
             up = {name for name, term in led.items() if held.get(name) == term}
-            if len(up) < len(led):  # the full status is expensive, so read it only when a tenure begins
+            if len(up) < len(led):  # the full status is expensive, so read it only until an address is up
                 vips = read_status(Client(place, timeout_seconds=5.0).request("status")).vips
                 up |= {it.group for it in vips if it.is_held} | (led.keys() - {it.group for it in vips})
         except (NoDaemonError, HungUpError):

@@ -93,7 +93,7 @@ class SourceError(KubevipError):
 
 
 class AgentError(KubevipError):
-    """An agent cannot continue."""
+    """An agent (a plugin's background task) cannot continue."""
 
 
 def how_to_install(*extras: str) -> str:
@@ -114,6 +114,7 @@ def how_to_install(*extras: str) -> str:
         return f"make {target} EXTRAS={','.join(extras)}, and install that package"
     if installer == "uv":
         program = f"uv pip install --python {sys.executable}"
+    # Pip records in direct_url.json where it got kubevip from (PEP 610)..
     match json.loads(distribution.read_text("direct_url.json") or "{}"):
         case {"url": str(url), "vcs_info": {"vcs": vcs, "commit_id": commit}}:
             return f"{program} '{wanted} @ {vcs}+{url}@{commit}'"

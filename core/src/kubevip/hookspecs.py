@@ -1,5 +1,8 @@
 """The hooks that a plugin module may implement.
 
+Most hooks yield providers. A `Provider` describes one service that the plugin offers, and `kubevip.abc` has the
+protocol that each kind of service implements.
+
 All but `kubevip_machine` take no arguments, are called once at start and return descriptors of one type. Names
 are unique per kind; a duplicate is an error that names both distributions. A plugin is a module that an entry point
 of the group `kubevip` names; it imports kubevip, the standard library and its own configuration class only.
@@ -47,7 +50,7 @@ def kubevip_elections() -> Iterable[ElectionProvider]:
 
 @hookspec
 def kubevip_announcers() -> Iterable[AnnouncerProvider]:
-    """Yield providers of announcers; they are stacked in the order a virtual IP lists them and left in reverse.
+    """Yield providers of announcers, which make a virtual IP reachable; they start in listed order and stop in reverse.
 
     Example::
 
@@ -92,7 +95,7 @@ def kubevip_config_sources() -> Iterable[SourceProvider]:
 
 @hookspec
 def kubevip_agents() -> Iterable[AgentProvider]:
-    """Yield providers of agents; they run when configured, on every node or on the leader of a group.
+    """Yield providers of agents (background tasks); a configured agent runs on every node, or on a group's leader.
 
     Example::
 

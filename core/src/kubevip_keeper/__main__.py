@@ -1,4 +1,8 @@
-"""Where `kubevip` starts: `run` becomes the keeper, every other command is the client's."""
+"""The entry point of the command `kubevip`.
+
+For `kubevip run`, this process becomes the keeper: the small parent process that starts the daemon (the "control
+process"), and cleans up and restarts it after a crash. Every other command goes to the ordinary command line.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ def main() -> int:
 def keep(command: Sequence[str], arguments: Sequence[str]) -> int:
     """Keep `command`, the control process, running; return the exit status.
 
-    :param arguments: the command line, from which instance, state directory and the form of the log are taken.
+    :param arguments: the command line, from which instance, state directory and the log format are taken.
     """
     from kubevip_keeper._exit_status import BAD_RESULT, NOT_PERMITTED
     from kubevip_keeper._keeper import Keeper
@@ -44,7 +48,7 @@ def keep(command: Sequence[str], arguments: Sequence[str]) -> int:
     )
 
     environment = dict(os.environ)
-    before = read_state(environment)
+    before = read_state(environment)  # the previous keeper's state after an upgrade, otherwise None
     notify = Notify.taken_from(environment)
     log = Log.from_command_line(arguments, environment)
     state_dir = "."  # for the message of an error that comes before the real one is known

@@ -1,4 +1,9 @@
-"""One run of the control process, seen from its parent: its pipes, its messages, its end."""
+"""The keeper's handle on one run of the control process (the daemon): its pipes, its messages and its exit.
+
+The keeper is the daemon's parent process, and makes a new `Child` for each start. The child sends heartbeats and
+"wills", which are cleanup actions for the keeper to run if the child dies. `_protocol.py` describes the pipes and the
+messages. The incarnation is a number that grows with each start.
+"""
 
 from __future__ import annotations
 
@@ -30,15 +35,15 @@ class Child:
     ) -> None:
         from_child, child_writes = os.pipe()
         child_reads, to_child = os.pipe()
-        owed, child_owes = os.pipe()
-        sending, self._kept = socketpair()
+        owed, child_owes = os.pipe()  # holds a byte while the child has messages that it could not send yet
+        sending, self._kept = socketpair()  # keeps descriptors of the child open after its death
         self.incarnation = incarnation
         self.wills = Wills()
         self.is_ready = False
         self.status: int | None = None
         self.stop_asked_at: float | None = None
-        self.renews_to = ""  # the interpreter that has the keeper of its new version; "" before an upgrade
-        self.status_line = ""  # its last one, for the service manager
+        self.renews_to = ""  # after the child's upgrade: the interpreter with which the keeper upgrades, too
+        self.status_line = ""  # the child's latest status line, for the service manager
         self.started_at = time.monotonic()
         self.watchdog = Watchdog(self.started_at)
         self._log = log
@@ -68,7 +73,7 @@ class Child:
                 os.close(fd)
 
     def describe(self) -> dict[str, Any]:
-        """Return the child's state for `described` in another version of the keeper, JSON-compatible."""
+        """Return the child's state as JSON-compatible values, for `described` in the upgraded keeper."""
         return {
             "pid": self.pid,
             "incarnation": self.incarnation,
@@ -81,7 +86,7 @@ class Child:
 
     @classmethod
     def described(cls, state: dict[str, Any], log: Log) -> Child:
-        """Return the child of the keeper before this one, which `describe` described."""
+        """Return the running child that the keeper's previous version has passed on with `describe`."""
         child = cls.__new__(cls)
         child.pid = state["pid"]
         child.incarnation = state["incarnation"]
@@ -108,7 +113,7 @@ class Child:
         return () if self._from_child is None else (self._from_child,)
 
     def close(self) -> None:
-        """Close the pipes; a child that still runs takes it for the death of its keeper."""
+        """Close the pipes; a child that still runs concludes that its keeper has died."""
         self._stop_reading()
         for fd in (self._to_child, self._owed):
             os.close(fd)
@@ -121,7 +126,7 @@ class Child:
         """Send a message; return whether the pipe took it. Never blocks: a frozen child has 64 KiB of room."""
         try:
             os.write(self._to_child, encode(message))
-        except OSError:  # full, or the child is gone, which its end will say
+        except OSError:  # the pipe is full, or the child is gone and will be reaped
             return False
         return True
 
@@ -181,16 +186,24 @@ class Child:
         if message.get("ready") is True:
             self.is_ready = True
             became_ready()
-        if isinstance(seconds := message.get("alive"), int | float) and seconds > 0:
+
+        seconds = message.get("alive")
+        if isinstance(seconds, int | float) and seconds > 0:
             self.watchdog.feed(seconds, time.monotonic())
-        if isinstance(line := message.get("status"), str):
+
+        line = message.get("status")
+        if isinstance(line, str):
             self.status_line = line
-        if isinstance(program := message.get("renew"), str):
+
+        program = message.get("renew")
+        if isinstance(program, str):
             self.renews_to = program
-        if isinstance(will := message.get("will"), dict):
+
+        will = message.get("will")
+        if isinstance(will, dict):
             try:
                 self.wills.leave(*protocol.read_will(will))  # pyright: ignore[reportUnknownArgumentType]
-            except ValueError as exc:  # one bad will must not cost the others
+            except ValueError as exc:  # the other wills stay valid
                 self._log.error("a will is refused: %s", exc)
                 self.wills.miss()
 

@@ -1,12 +1,14 @@
-"""The keeper itself: one control process after the other, until it is asked to stop.
+"""The main loop of the keeper, the parent process that keeps the control process (the daemon) running.
 
-The keeper promises:
-1. A new control process starts only after the last one was reaped, its remaining processes were killed and reaped,
-   and its wills were carried out.
+The keeper starts the control process, forwards signals to it, and watches it. When the control process dies, the keeper
+runs its "wills" (the cleanup actions that it has registered, such as removing the virtual IPs), and starts it again.
+The keeper guarantees:
+1. A new control process starts only after the last one was reaped, its remaining processes were killed and reaped, and
+   its wills were carried out.
 2. A will is carried out only for a control process that this keeper reaped, and not for one that stopped as asked.
-3. Each start has an incarnation that is on the disk before the process exists.
-4. It ends by itself at most `stop_seconds`, and the time of the wills, after it was asked to; a second signal saves it
-   the first wait.
+3. Each start has an incarnation (a number that never repeats), which is on the disk before the process exists.
+4. After a request to stop, the keeper exits within `stop_seconds` plus the time for the wills. A second signal kills
+   the control process at once.
 5. A control process that hangs is killed, and replaced like one that died.
 """
 
@@ -35,14 +37,14 @@ if TYPE_CHECKING:
     from kubevip_keeper._state.lock import Lock
 
 FINAL_STATUSES = (2, 77, 78)  # usage, machine, configuration: the next start would end in the same way
-LONG_RUN_SECONDS = 10.0  # after one the next process is started at once
+LONG_RUN_SECONDS = 10.0  # after a run of this length, the next process starts without a pause
 STOP_SECONDS = 10.0  # below the unit's TimeoutStopSec, with time left for the wills
 WILL_SECONDS = 3.0
 _LEFTOVER_SECONDS = 5.0  # between complaints about processes that hang in the kernel
 
 
 class Keeper:
-    """Keeps `command` running. One object a process: it owns the process's signals and children."""
+    """Keeps `command` running. Create only one, because it owns the process's signals and children."""
 
     def __init__(
         self,
@@ -74,14 +76,13 @@ class Keeper:
         self._stop_seconds = stop_seconds
         self._will_seconds = will_seconds
         self._signals = Signals()
-        self._stops = 0  # how often it was asked to stop
+        self._stop_requests = 0  # how often it was asked to stop
         self._child: Child | None = None if before is None else Child.described(before["child"], log)
 
     def run(self) -> int:
         """Keep the control process running until asked to stop; return the exit status.
 
-        After the first start the keeper waits for a disk that takes no new incarnation, or a machine that starts no
-        process.
+        If a later start fails, for example because the disk is full, the keeper tries again until it succeeds.
 
         :raises OSError: when no process can be started for the first time, or the incarnation cannot be written then.
         """
@@ -91,11 +92,11 @@ class Keeper:
         child: Child | None = self._child or self._start()
         while child is not None:
             self._watch(child)
-            has_ended_well = self._settle(child)
-            if self._stops or (child.status in FINAL_STATUSES and not child.is_ready):
+            has_ended_well = self._clean_up_after(child)
+            if self._stop_requests or (child.status in FINAL_STATUSES and not child.is_ready):
                 return self._exit_status(child, has_ended_well)
             ran_seconds = time.monotonic() - child.started_at
-            delay = pause_after(ran_seconds, backoff, _chance())
+            delay = pause_after(ran_seconds, backoff, _random_fraction())
             self._log.warning("starting the control process again in %.1f s", delay)
             self._notify.send(STATUS=f"control process {_describe(child)}; starting again")
             child = None if self._is_stopped_within(delay) else self._start_again(backoff)
@@ -107,7 +108,7 @@ class Keeper:
             try:
                 return self._start()
             except OSError as error:
-                delay = backoff.next(_chance())
+                delay = backoff.next(_random_fraction())
                 why = f"cannot start the control process: {describe_trouble(self._state_dir, error)}"
                 self._log.error("%s; trying again in %.1f s", why, delay)
                 self._notify.send(STATUS=why)
@@ -129,11 +130,13 @@ class Keeper:
         """Obey signals and listen to the child until it is reaped."""
         while child.status is None:
             seconds = self._seconds_to_kill(child)
-            self._signals.wait(child.watchdog.look_at - time.monotonic() if seconds is None else seconds, *child.fds)
+            self._signals.wait(
+                child.watchdog.next_tick_at - time.monotonic() if seconds is None else seconds, *child.fds
+            )
             self._obey_signals(child)
             shown = child.status_line
             child.read_messages(self._notify_ready)
-            if child.status_line != shown and not self._stops:
+            if child.status_line != shown and not self._stop_requests:
                 self._notify.send(STATUS=child.status_line)
             seconds = self._seconds_to_kill(child)
             if seconds is not None and seconds <= 0:
@@ -145,12 +148,12 @@ class Keeper:
                 self._log.error("the control process has hung for %g s: killing it pid=%d", silence, child.pid)
                 child.kill()
             child.reap()
-            self._renew(child)
+            self._upgrade_if_asked(child)
         self._child = None
 
-    def _renew(self, child: Child) -> None:
-        """Become the keeper of the version that the child is by now, if it asks for that."""
-        if not child.renews_to or child.status is not None or self._stops:
+    def _upgrade_if_asked(self, child: Child) -> None:
+        """Replace this keeper with the installed version, if the child has upgraded and asks for that."""
+        if not child.renews_to or child.status is not None or self._stop_requests:
             return
         program = child.renews_to
         child.renews_to = ""
@@ -159,13 +162,14 @@ class Keeper:
         state = {"child": described, "lock": self._lock.fd, "descriptors": descriptors}
         self._log.info("becoming the keeper of the installed version, with the same process")
         try:
+            # The command's first four words are "python -P -m kubevip".
             become(program, self._command[4:], {**self._environment, **self._notify.variables}, state)
         except OSError as error:
             self._log.error("%s cannot be run: %s; this keeper goes on", program, error.strerror)
 
-    def _settle(self, child: Child) -> bool:
+    def _clean_up_after(self, child: Child) -> bool:
         """End the child's remaining processes, and carry out its wills; return whether all that succeeded."""
-        has_stopped = self._stops > 0 and child.status == 0
+        has_stopped = self._stop_requests > 0 and child.status == 0
         if not has_stopped:
             self._log.error(
                 "the control process %s pid=%d incarnation=%d", _describe(child), child.pid, child.incarnation
@@ -173,7 +177,7 @@ class Keeper:
         while not end_children(self._signals.wait, _LEFTOVER_SECONDS):
             self._obey_signals(None)
             self._log.error("something that it left hangs in the kernel, waiting for its end pid=%d", child.pid)
-            if self._stops > 1:
+            if self._stop_requests > 1:
                 return False  # which ends this process
         while child.read_messages(self._notify_ready):  # its last messages; no other process holds the pipe now
             pass
@@ -190,17 +194,19 @@ class Keeper:
     def _exit_status(self, child: Child, has_ended_well: bool) -> int:
         if child.status in FINAL_STATUSES and not child.is_ready:
             return child.status
-        was_hurried = self._stops > 1  # killed because the user asked for it
+        was_hurried = self._stop_requests > 1  # killed because the user asked for it
         return 0 if has_ended_well and (child.status == 0 or was_hurried) else 1
 
     def _is_stopped_within(self, seconds: float) -> bool:
+        """Wait for `seconds`, or until asked to stop; return whether the keeper was asked to stop."""
         deadline = time.monotonic() + seconds
-        while not self._stops and (left := deadline - time.monotonic()) > 0:
+        while not self._stop_requests and (left := deadline - time.monotonic()) > 0:
             self._signals.wait(left)
             self._obey_signals(None)
-        return self._stops > 0
+        return self._stop_requests > 0
 
     def _seconds_to_kill(self, child: Child) -> float | None:
+        """Return how long a stopping child has left before it is killed; None if it was not asked to stop."""
         if child.stop_asked_at is None:
             return None
         return child.stop_asked_at + self._stop_seconds - time.monotonic()
@@ -222,8 +228,8 @@ class Keeper:
                 child.send_message(protocol.DUMP_TASKS)
 
     def _obey_stop(self, child: Child | None, name: str) -> None:
-        self._stops += 1
-        if self._stops == 1:
+        self._stop_requests += 1
+        if self._stop_requests == 1:
             self._log.info("stopping signal=%s", name)
             self._notify.send(STOPPING="1", STATUS="stopping")
             if child is not None:
@@ -244,7 +250,7 @@ def pause_after(ran_seconds: float, backoff: Backoff, chance: float) -> float:
     return 0.0
 
 
-def _chance() -> float:
+def _random_fraction() -> float:
     return int.from_bytes(os.urandom(2), "big") / 0xFFFF
 
 

@@ -1,4 +1,7 @@
-"""JSON lines between processes: how they are cut out of a stream, read and written. Bounded before they are read."""
+"""Reads and writes JSON lines, the format of the control socket and of the pipes between the daemon and its parent.
+
+The length of a line is limited before the line is parsed, so a peer cannot exhaust the memory.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ class LineError(ValueError):
 class LineBuffer:
     """Cuts a stream of bytes into lines of at most `limit` bytes, the line feed not counted.
 
-    After a `LineError` the stream is worth nothing any more: it is not known where the next line begins.
+    After a `LineError` the stream is unusable, because the start of the next line is unknown.
     """
 
     def __init__(self, limit: int) -> None:

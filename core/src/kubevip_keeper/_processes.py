@@ -1,4 +1,8 @@
-"""Starts the one child, adopts its orphans, and ends its remaining processes."""
+"""Process handling for the keeper, the parent process that restarts the daemon after a crash.
+
+The keeper starts the daemon with `spawn`. As a subreaper (prctl(2)) it adopts the processes that a dead daemon leaves,
+such as proxy workers, and `end_children` kills them before the next daemon starts.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ def spawn(command: Sequence[str], environment: Mapping[str, str], inherited: Seq
     """Start `command` and return its pid; it inherits stdin, stdout, stderr and `inherited`.
 
     From its first instruction on, the child ignores the signals that a terminal or service manager sends to the whole
-    group: it obeys its pipe. When it cannot be executed it exits with status 127 and says why on stderr.
+    group, and obeys its pipe. When it cannot be executed it exits with status 127 and says why on stderr.
     """
     with blocked():
         pid = os.fork()

@@ -1,11 +1,14 @@
-"""The messages between keeper and control process: one JSON line each, over two pipes.
+"""The messages between the control process (the daemon) and the keeper (its parent, which cleans up after a crash).
+
+Each message is one line of JSON, with one pipe for each direction. A "will" is a cleanup action that the keeper runs if
+the control process dies (`_wills.py`).
 
 control process -> keeper
-    {"ready": true}             joined, though not leading yet
+    {"ready": true}             it has started, though it may not lead yet
     {"alive": 8}                its event loop runs; if it does not say so again within so many seconds, it hangs
     {"status": "holds api"}     one line for the service manager to show
     {"will": {"order": 10, "function": "package.module:function", "payload": "BASE64" or null}}
-    {"renew": "/path/of/python"} it is another version now, and that interpreter has the keeper that belongs to it
+    {"renew": "/path/of/python"} it has upgraded; the keeper should upgrade too, with this interpreter
 keeper -> control process
     {"stop": true}              withdraw, release, exit with status 0
     {"reload": true}            read the configuration again
@@ -16,8 +19,9 @@ Either side ignores unknown messages. The end of the stream means that the other
 A third pipe, of which the control process has both ends, holds a byte while messages wait in that process because the
 pipe to the keeper is full. A process that died in this state may have had a will that never reached the keeper.
 
-Of a pair of stream sockets the control process has both ends, and the keeper one, which it closes when it has carried
-out the wills and never reads: descriptors on their way to it are not released when the control process dies.
+The control process also has both ends of a socket pair, and sends into it the descriptors that are slow to close. The
+keeper holds the receiving end without reading it, and closes it after the wills. Those descriptors therefore stay open
+when the control process dies, and do not delay the news of its death.
 """
 
 from __future__ import annotations
@@ -41,8 +45,8 @@ INCARNATION_VARIABLE = "KUBEVIP_INCARNATION"
 LINE_LIMIT = 1 << 20  # bytes; a will of a thousand addresses takes some 64 KiB
 PAYLOAD_LIMIT = 1 << 19  # bytes of one will, before base64
 
-#: How long a control process may give no sign of life: at work, and until it is ready, which can be minutes of
-#: computing on a small machine with thousands of addresses.
+#: How long a control process may send no heartbeat: when it is ready, and while it starts. A start can take minutes on
+#: a small machine with thousands of addresses.
 HANG_SECONDS = 8
 START_HANG_SECONDS = 120
 
@@ -56,7 +60,7 @@ READY: dict[str, object] = {"ready": True}
 
 
 def will_message(order: int, function: str, payload: bytes | None) -> dict[str, object]:
-    """Return the message that leaves a will, or withdraws it (payload None).
+    """Return the message that registers a will, or removes it (payload None).
 
     :raises ValueError: when `function` is not "package.module:function" or the payload exceeds its limit.
     """

@@ -1,7 +1,8 @@
-"""How the keeper becomes another version of itself, by execve(2): it keeps its number, its child and the lock.
+"""Upgrades the keeper (the daemon's parent process) to the installed version, without stopping the daemon.
 
-The control process asks for it once it is of the new version itself. The state for the new keeper is one JSON object in
-a file in memory; all its descriptors stay open. Signals wait until the new one can take them.
+The daemon asks for this when its own upgrade is complete. The keeper calls execve(2), so it keeps its PID, its child
+and the lock of the state directory. It passes its state as one JSON object in a file in memory, and its descriptors
+stay open. Signals are blocked until the new keeper can handle them.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ FORMAT = 1
 
 
 def become(program: str, arguments: Sequence[str], environment: Mapping[str, str], state: Mapping[str, Any]) -> None:
-    """Become the keeper that the interpreter `program` has; returns only by an error.
+    """Replace this process with the keeper that is installed for the interpreter `program`. Never returns.
 
     :param state: the state for the new keeper; the numbers in "descriptors" stay open.
     :raises OSError: when the program cannot be run.
@@ -44,7 +45,8 @@ def become(program: str, arguments: Sequence[str], environment: Mapping[str, str
 
 def read_state(environment: MutableMapping[str, str]) -> dict[str, Any] | None:
     """Return the state of the previous keeper; None where there was none."""
-    if (fd := environment.pop(BEFORE_VARIABLE, None)) is None:
+    fd = environment.pop(BEFORE_VARIABLE, None)
+    if fd is None:
         return None
     with os.fdopen(int(fd), "rb") as file:
         file.seek(0)

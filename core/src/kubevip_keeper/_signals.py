@@ -1,4 +1,8 @@
-"""Turns signals into a descriptor to wait for, so that no signal is lost between looking and waiting."""
+"""Signal handling for the keeper, the parent process that forwards signals to the daemon and restarts it.
+
+Each signal is written to a pipe (`signal.set_wakeup_fd`), and the keeper polls that pipe together with its other
+descriptors. No signal is therefore lost between a check and the next wait.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ OBEYED = (*STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGQUIT)
 
 
 class Signals:
-    """Collects the signals that the keeper obeys, and SIGCHLD. One object a process; only in the main thread."""
+    """Collects the signals that the keeper obeys, and SIGCHLD. Create only one, in the main thread."""
 
     def __init__(self) -> None:
         self._readable, written = os.pipe()
@@ -28,7 +32,7 @@ class Signals:
         signal.set_wakeup_fd(written, warn_on_full_buffer=False)
         for number in (*OBEYED, signal.SIGCHLD):
             signal.signal(number, _wake)
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the keeper of the version before has blocked them all
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # an upgrade of the keeper leaves all signals blocked
 
     def wait(self, seconds: float | None, *fds: int) -> None:
         """Wait until a signal, or data in `fds` or its end, arrives, or `seconds` (None: for ever) are over.
@@ -53,7 +57,7 @@ class Signals:
 
 @contextmanager
 def blocked() -> Generator[None]:
-    """Hold back all signals around a fork, so that none meant for one process is taken by its copy as well."""
+    """Block all signals while the body runs, so that none reaches the wrong process during a fork or exec."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         yield

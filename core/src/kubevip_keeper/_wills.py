@@ -1,16 +1,16 @@
-"""Keeps last wills, the control process's orders for the case of its death, and carries them out.
+"""Stores the daemon's cleanup actions ("wills") in its parent process, the keeper, and runs them if the daemon dies.
 
-A will is a function that uses only the standard library, "package.module:function", and its argument as bytes. Each
-runs in a process of its own, so that none can hurt the keeper, and is bounded in time. Its module is imported when the
-will is left: every millisecond after a death is one without an answer, and an import may take ten of them.
+A will is a function that uses only the standard library, named as "package.module:function", and its argument as bytes.
+Each will runs in a forked process with a timeout, so that it cannot harm the keeper. Its module is imported when the
+will is registered, because an import can take 10 ms and would lengthen the outage.
 
-Orders below 100 are clean-ups on this machine: closing a fence, deleting addresses. Orders from 100 on are notices to
-others that rest on the clean-ups ("nothing of this node is up"), so they are left out when a clean-up failed, or was
-never understood.
+A will's `order` decides its kind. Orders below 100 are cleanups on this machine, such as deleting the virtual IPs.
+Orders from 100 on are notices, which tell other nodes that they may take over. A notice is true only if all cleanups
+have worked, so the notices are left out if a cleanup failed or never reached the keeper.
 
-Both may be generator functions, to save time. A clean-up that reaches its first `yield` has done its essential work; it
-tidies up while the peers are notified. A notice runs up to its first `yield` beside the clean-ups, and must not notify
-any peer yet (it may connect and greet).
+Both kinds may be generator functions, to save time. A cleanup that reaches its first `yield` has done its essential
+work, and finishes the rest while the peers are notified. A notice runs up to its first `yield` at the same time as the
+cleanups. Until then it may connect to its peers, but must not notify them.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ CLEAN_UP = "cleaning up after the dead process"
 NOTIFY = "telling others that the process is dead"
 COUNT_LIMIT = 256
 TOTAL_LIMIT = 1 << 22  # bytes of all payloads
+#: The keeper sends this byte to a notice's process when the notice may go out.
 _ALLOW = b"+"
-# no text of an error begins with them
+#: A will's process reports these bytes after its first `yield` and at its end. Any other report is an error message.
 _ENOUGH = b"\1"
 _DONE = b"\0"
 _IS_GENERATOR = 0x20  # CO_GENERATOR; the module inspect is not worth its memory here
@@ -53,7 +54,7 @@ class Wills:
         self._is_complete = True
 
     def describe(self) -> dict[str, object]:
-        """Return all wills, JSON-compatible, for `described`."""
+        """Return all wills as JSON-compatible values, for `described` in the upgraded keeper."""
         left = [
             [order, function, binascii.b2a_base64(payload, newline=False).decode()]
             for (order, function), payload in self._payloads.items()
@@ -62,7 +63,7 @@ class Wills:
 
     @classmethod
     def described(cls, state: dict[str, Any]) -> Wills:
-        """Return the wills that `describe` described."""
+        """Return the wills that the keeper's previous version has passed on with `describe`."""
         wills = cls()
         for order, function, payload in state["left"]:
             wills.leave(order, function, binascii.a2b_base64(payload))
@@ -70,11 +71,11 @@ class Wills:
         return wills
 
     def miss(self) -> None:
-        """Note that a will was meant to be left and was not: it may have been a clean-up, so no notice is true."""
+        """Note that a will was lost. It may have been a cleanup, so no notice may be sent."""
         self._is_complete = False
 
     def leave(self, order: int, function: str, payload: bytes | None) -> None:
-        """Keep a will, replace the one of the same order and function, or (None) drop it.
+        """Register a will, replace the one with the same order and function, or remove it (payload None).
 
         :raises ValueError: when there are too many, or they are too large together.
         """
@@ -94,19 +95,24 @@ class Wills:
 
         :param seconds: how long each may take; it is killed then.
         """
-        wills = sorted(self._payloads.items())
+        wills = [(order, function, payload) for (order, function), payload in sorted(self._payloads.items())]
         self._payloads = {}
-        todo = [(key, payload) for key, payload in wills if key[0] < FIRST_NOTICE]
-        cleanups = [_RunningWill(*key, payload) for key, payload in todo[:1]]  # before all forks but its own
-        notices = [_RunningWill(*key, payload, is_notice=True) for key, payload in wills if key[0] >= FIRST_NOTICE]
-        is_true = all([cleanup.has_done_enough(seconds) for cleanup in cleanups]) and self._is_complete
-        for key, payload in todo[1:]:
-            cleanups.append(_RunningWill(*key, payload))
-            is_true = cleanups[-1].has_done_enough(seconds) and is_true
-        for notice in notices if is_true else ():
-            notice.allow()
+        cleanup_wills = [(order, function, payload) for order, function, payload in wills if order < FIRST_NOTICE]
+        notice_wills = wills[len(cleanup_wills) :]
+
+        # The first cleanup is the most urgent, so it is forked first. The notices prepare themselves meanwhile.
+        cleanups = [_RunningWill(*will) for will in cleanup_wills[:1]]
+        notices = [_RunningWill(*will, is_notice=True) for will in notice_wills]
+        may_notify = all([cleanup.has_done_enough(seconds) for cleanup in cleanups]) and self._is_complete
+        for will in cleanup_wills[1:]:
+            cleanups.append(_RunningWill(*will))
+            may_notify = cleanups[-1].has_done_enough(seconds) and may_notify
+
+        if may_notify:
+            for notice in notices:
+                notice.allow()
         for notice in notices:
-            if is_true:
+            if may_notify:
                 notice.finish(log, seconds)
             else:
                 notice.leave_out(log)
@@ -131,10 +137,11 @@ class _RunningWill:
         self._began = time.monotonic()
         self._action = NOTIFY if is_notice else CLEAN_UP
         self._pid = 0
-        self._problem: str | None = None
+        self._problem: str | None = None  # why the will failed; "" if it worked; None while that is unknown
         self._report = b""
         self._has_ended = False
-        fds = self._received, reported, allowed, self._allows = (*os.pipe(), *os.pipe())
+        self._received, reported = os.pipe()  # carries the will's report to the keeper
+        allowed, self._allows = os.pipe()  # carries `_ALLOW` to the will
         try:
             with blocked():
                 self._pid = os.fork()
@@ -142,7 +149,7 @@ class _RunningWill:
                     _call_and_exit(function, payload, reported, allowed if is_notice else None)
         except OSError as exc:
             self._problem = f"no process for it: {exc.strerror}"
-        for fd in fds[1:3]:
+        for fd in (reported, allowed):
             os.close(fd)
 
     def allow(self) -> None:
@@ -153,13 +160,13 @@ class _RunningWill:
             pass
 
     def has_done_enough(self, seconds: float) -> bool:
-        """Wait, at most so long, until the peers may be notified of a clean-up; return whether they may."""
+        """Wait up to `seconds` until a cleanup has done its essential work; return whether it has."""
         if self._problem is None and not self._read_report((_ENOUGH, _DONE), seconds):
             self._problem = self._explain(seconds)
         return self._problem is None
 
     def finish(self, log: Log, seconds: float) -> bool:
-        """Wait for the will's end, at most so long, and log it; return whether it worked."""
+        """Wait up to `seconds` for the will to end, and log the result; return whether it worked."""
         if self._problem is None:
             self._problem = "" if self._read_report((_DONE, _ENOUGH + _DONE), seconds) else self._explain(seconds)
         self._end()
@@ -214,6 +221,7 @@ class _RunningWill:
 
 
 def _call_and_exit(function: str, payload: bytes, reported: int, allowed: int | None) -> None:
+    """Run a will in the forked process, and write its progress to `reported`. A notice first waits on `allowed`."""
     try:
         end_with_parent()
         ignore()  # a will is bounded in time, and has to finish even if the daemon is stopped

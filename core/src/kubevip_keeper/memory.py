@@ -1,6 +1,6 @@
-"""Files that are in memory alone, for keys and for the state of an upgrade.
+"""Creates files that exist only in memory (memfd_create(2)), for private keys and for the state of an upgrade.
 
-It is in this package because workers and cleanup actions need it, and import little beside the standard library.
+The module is in this package because proxy workers and cleanup actions need it, and must not import all of kubevip.
 """
 
 from __future__ import annotations

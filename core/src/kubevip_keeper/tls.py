@@ -57,7 +57,8 @@ def make_tls_context(
         context.verify_mode = ssl.CERT_REQUIRED
     elif not is_server:
         context.load_default_certs()
-        if bundle := _find_foreign_bundle():
+        bundle = _find_foreign_bundle()
+        if bundle:
             context.load_verify_locations(cafile=bundle)
     return context
 

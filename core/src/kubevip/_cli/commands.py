@@ -1,4 +1,9 @@
-"""Carries out each subcommand, from the parsed arguments and the options; returns the exit status."""
+"""The built-in subcommands of `kubevip`, one function for each. `main.py` parses the command line and calls them.
+
+Each function gets the parsed arguments and the process's options, and returns the exit status. Most send a request to
+the running daemon over its control socket. Imports are inside the functions, so that each command starts quickly. An
+"instance" is one named daemon on this machine (`--instance`).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def run(parsed: argparse.Namespace, options: Options) -> int:
-    """Run the control process until it is asked to stop."""
+    """Run the daemon until it is asked to stop; with `--rehearse`, only test that it could start."""
     from kubevip._contract.places import Place, Problem
     from kubevip._daemon.log import configure_logging
     from kubevip._daemon.node import rehearse
@@ -37,7 +42,7 @@ def run(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def plugins(parsed: argparse.Namespace, options: Options) -> int:
-    """List the providers and commands of the installed plugins."""
+    """List what the installed plugins provide: elections, proxies and other services, and commands."""
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.status._words import aligned
 
@@ -78,7 +83,7 @@ def backend(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def reload(parsed: argparse.Namespace, options: Options) -> int:
-    """Ask the daemon to read its configuration again, and perhaps to become the installed version."""
+    """Ask the daemon to read its configuration again; with `--upgrade`, also to upgrade to the installed version."""
     if not parsed.upgrade:
         return _send_request(options, "reload", wait=True)
     from kubevip._cli.upgrade import upgrade
@@ -89,7 +94,7 @@ def reload(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def cleanup(parsed: argparse.Namespace, options: Options) -> int:
-    """Let each provider remove the leftovers of an instance that no longer runs."""
+    """Let each plugin remove the addresses and rules that a dead daemon left. Refuse while the daemon runs."""
     from kubevip._contract.desired import Kind
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.control import Client
@@ -107,8 +112,11 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     except OSError as error:
         raise NotPermittedError(f"{error.filename}: {error.strerror}; run kubevip cleanup as root") from None
     try:
-        cleanups = [it.cleanup for kind in Kind for it in registry.providers(kind).values() if it.cleanup is not None]
-        removed = [thing for clean_up in cleanups for thing in clean_up(options.instance, options.state_dir)]
+        removed: list[str] = []
+        for kind in Kind:
+            for provider in registry.providers(kind).values():
+                if provider.cleanup is not None:
+                    removed += provider.cleanup(options.instance, options.state_dir)
     finally:
         if lock is not None:
             os.close(lock.fd)

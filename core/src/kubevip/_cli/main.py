@@ -49,7 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     arguments = _translate_aliases(sys.argv[1:] if arguments is None else list(arguments))
     reconfigure = getattr(sys.stdout, "reconfigure", None)
     if reconfigure is not None:
-        reconfigure(errors="backslashreplace")  # as on stderr: a terminal may lack a letter of a name
+        reconfigure(errors="backslashreplace")  # the terminal's encoding may lack a character of a name
     parser = _make_parser()
     if not arguments or arguments[0] not in parser.names:
         _add_plugin_commands(parser, arguments[0] if arguments else "")
@@ -64,15 +64,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
             parsed, unknown = parser.whole.parse_known_args(arguments)
         if unknown:
             _refuse_arguments(parser.of(parsed.command), unknown)
-    except SystemExit as leave:  # argparse has printed usage, an error or help
-        return leave.code if isinstance(leave.code, int) else USAGE
+    except SystemExit as stop:  # argparse has printed usage, an error or help
+        return stop.code if isinstance(stop.code, int) else USAGE
     if parsed.command is None:
         parser.whole.print_help(sys.stderr)
         return USAGE
     try:
         status = _run_command(parsed)
         sys.stdout.flush()
-    except BrokenPipeError:  # the reader has seen enough
+    except BrokenPipeError:  # the reader, such as `head`, has closed the pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return BAD_RESULT
     except KeyboardInterrupt:
@@ -110,6 +110,7 @@ def _why_unknown(command: str, known: Collection[str]) -> str:
 
 
 def _refuse_arguments(parser: argparse.ArgumentParser, unknown: Sequence[str]) -> NoReturn:
+    """Exit with a usage error for unknown arguments, and suggest a similar option."""
     from kubevip._plugins.spelling import nearest
 
     known = parser._option_string_actions  # argparse has no public list of them
@@ -119,6 +120,7 @@ def _refuse_arguments(parser: argparse.ArgumentParser, unknown: Sequence[str]) -
 
 
 def _run_command(parsed: argparse.Namespace) -> int:
+    """Run the parsed subcommand; print its error, if any, and return the exit status."""
     try:
         options = options_from(vars(parsed), os.environ)
     except ValueError as error:
@@ -146,7 +148,7 @@ def _fail(message: str, status: int) -> int:
 
 
 class _Parser:
-    """The parser, with a parser for each subcommand."""
+    """The top-level parser (`whole`), and the parser of each subcommand."""
 
     def __init__(self) -> None:
         self.whole = argparse.ArgumentParser(
@@ -169,7 +171,7 @@ class _Parser:
 
     def add(self, name: str, summary: str, carry_out: CarryOut) -> argparse.ArgumentParser:
         """Add a subcommand; return its parser."""
-        # Abbreviations are off: the keeper reads the same command line, and knows whole names only.
+        # Abbreviations are off, because the daemon's parent process reads the same options by their full names.
         subparser = self._commands.add_parser(
             name, help=summary, description=f"{summary[:1].upper()}{summary[1:]}.", allow_abbrev=False
         )
@@ -201,9 +203,11 @@ def _make_parser() -> _Parser:
     status = make("status", "show who holds each address, and what is wrong", commands.status)
     status.add_argument("--json", action="store_true", help="print the status as one JSON object")
     status.add_argument("--watch", action="store_true", help="refresh the status every second, until Ctrl-C")
-    asked = status.add_mutually_exclusive_group()
-    asked.add_argument("--check", action="store_true", help="exit with 1 if something is wrong")
-    asked.add_argument("--ready", action="store_true", help="exit with 1 if this node cannot hold any address yet")
+    exit_options = status.add_mutually_exclusive_group()
+    exit_options.add_argument("--check", action="store_true", help="exit with 1 if something is wrong")
+    exit_options.add_argument(
+        "--ready", action="store_true", help="exit with 1 if this node cannot hold any address yet"
+    )
 
     move = make("move", "move the addresses of a group to another node", commands.move)
     move.add_argument("group", metavar="GROUP")
@@ -273,7 +277,7 @@ def _add_plugin_options(run: argparse.ArgumentParser) -> None:
 def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
     """Add the commands of the plugin that is known to have the command `wanted`, else the commands of all plugins.
 
-    So `kubevip check --plugins NAMES` imports no plugin that it was not asked to.
+    So `kubevip check --plugins NAMES` imports no plugin that it was not exit_options to.
     """
     from kubevip._plugins.plugin import installed
     from kubevip._plugins.registry import PluginRegistry, extra_with

@@ -1,8 +1,8 @@
-"""The one rule for quotes in the YAML that commands print."""
+"""Decides which strings need quotes in the YAML that commands print, such as Kubernetes manifests."""
 
 import re
 
-_NO_TEXT = re.compile(r"[yYnN]|[-+]?((\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|0[bBoOxX][0-9a-fA-F]+)")
+_BOOLEAN_OR_NUMBER = re.compile(r"[yYnN]|[-+]?((\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|0[bBoOxX][0-9a-fA-F]+)")
 
 
 def needs_quotes(text: str) -> bool:
@@ -10,4 +10,4 @@ def needs_quotes(text: str) -> bool:
 
     PyYAML quotes only the texts that it would misread itself.
     """
-    return _NO_TEXT.fullmatch(text.replace("_", "")) is not None
+    return _BOOLEAN_OR_NUMBER.fullmatch(text.replace("_", "")) is not None

@@ -1,6 +1,8 @@
-"""Renders the text of `kubevip status` from the daemon's answer and nothing else.
+"""Prints `kubevip status`: asks the running daemon for its status, and renders the answer as tables.
 
-Keys that are missing, as from a daemon of another version, are shown as unknown.
+The tables show the elections with their members, the BGP peers, the virtual IPs with their holders (the nodes that
+answer for them), the listeners of load balancers, and the agents (background tasks of plugins). Problems are listed
+above and below the tables. Keys that are missing, as from a daemon of another version, are shown as unknown.
 """
 
 from __future__ import annotations
@@ -41,8 +43,8 @@ _IN_TABLES = (*_OF_MEMBERS, ProblemKind.BACKEND_DOWN)
 def show(state_dir: Path, *, as_json: bool = False, check: bool = False, ready: bool = False) -> int:
     """Ask the daemon of `state_dir` for its status and print it; return the exit status.
 
-    1 with `check` when something is degraded (the problems go to stderr with `as_json`, and into the text without), and
-    with `ready` when the node itself does not take part; else 0.
+    The exit status is 1 if `check` is set and the node has a problem, or if `ready` is set and the node cannot take
+    part in its elections. Otherwise it is 0. With `as_json`, the problems go to stderr.
 
     :raises KubevipError: as `Client.request`.
     """
@@ -56,8 +58,9 @@ def show(state_dir: Path, *, as_json: bool = False, check: bool = False, ready: 
         return BAD_RESULT
     if not (check and problems):
         return 0
-    for problem in problems if as_json else ():
-        sys.stderr.write(f"kubevip: degraded: {problem}\n")
+    if as_json:
+        for problem in problems:
+            sys.stderr.write(f"kubevip: degraded: {problem}\n")
     return BAD_RESULT
 
 
@@ -82,11 +85,12 @@ def render(status: _StatusOrJson, *, check: bool = False) -> str:
     status = read_status(status)
     problems = problems_of(status)
     lines = [_heading(status), *(it.message for it in problems if it.kind in _ABOVE)]
-    for table in ([*make(status)] for make in (_elections, _members, _peers, _vips, _listeners, _agents)):
+    for make_table in (_elections, _members, _peers, _vips, _listeners, _agents):
+        table = list(make_table(status))
         if len(table) > 1:  # more than the column names
             lines += aligned(table)
-    weak = [it.name for it in status.elections if not it.is_exclusive]
-    lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in weak]
+    not_exclusive = [it.name for it in status.elections if not it.is_exclusive]
+    lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in not_exclusive]
     lines += [f"note: election {it.name}: {note}" for it in status.elections for note in it.notes]
     shown = (*_ABOVE, ProblemKind.SOURCE_UNREAD, *(() if check else _IN_TABLES))
     lines += [f"degraded: {it.message}" for it in problems if it.kind not in shown]
@@ -104,11 +108,13 @@ def unready(status: _StatusOrJson) -> list[str]:
 
 
 def _heading(status: Status) -> str:
+    """Return the first line: node, version, uptime, configuration, and the fence (rules against split brain)."""
     config = status.config
     digest = (config.text_digest or config.digest)[:DIGEST_LENGTH] or "-"
     parts = [status.node or "?", f"kubevip {status.version or '?'}", f"up {span(status.up_seconds)}"]
     since = f" since {clock(config.since, status.time)}" if config.since is not None else ""
-    parts.append(f"{'file' if config.text_digest else 'config'} {digest}{since}")  # the column CONFIG has the other one
+    label = "file" if config.text_digest else "config"  # the column CONFIG always shows `config.digest`
+    parts.append(f"{label} {digest}{since}")
     if status.fence:
         parts.append("unfenced" if status.unfenced else f"fence {status.fence}")
     return "  ".join(parts)
@@ -129,10 +135,16 @@ def _elections(status: Status) -> Iterator[list[str]]:
 def _members(status: Status) -> Iterator[list[str]]:
     yield ["MEMBER", "ADDRESS", "STATE", "HEARD", "RTT", "VERSION", "CONFIG"]
     own = status.config.digest[:DIGEST_LENGTH]
-    for it in (member for election in status.elections for member in election.members):
-        state = (it.state or "-") + (", witness" if it.is_witness else "") + (f": {it.problem}" if it.problem else "")
+    members = [member for election in status.elections for member in election.members]
+    for it in members:
+        state = it.state or "-"
+        if it.is_witness:  # it votes, but holds no address
+            state += ", witness"
+        if it.problem:
+            state += f": {it.problem}"
         config = it.config[:DIGEST_LENGTH]
-        config += "  differs" if config and own and config != own else ""
+        if config and own and config != own:
+            config += "  differs"
         yield _cells(it.name or "?", it.address, state, millis(it.heard_ms), millis(it.rtt_ms), it.version, config)
 
 
@@ -160,11 +172,11 @@ def _listeners(status: Status) -> Iterator[list[str]]:
     for it in status.listeners:
         connections = f"{it.connections}" + (f" ({it.waiting} waiting)" if it.waiting else "")
         count = "{}/{}".format(*it.count_backends()) if it.backends else "-"
-        kinds = ([*describe_down_backends(it, status.time).values()], [*_drained_backends(it)])
-        down = "; ".join(list_some(named, MAX_BACKENDS, separator="; ") for named in kinds if named)
-        yield _cells(
-            it.name, it.on, it.proxy, connections if it.is_listening else "closed", f"{count}  {down}".rstrip()
-        )
+        down = list(describe_down_backends(it, status.time).values())
+        drained = list(_drained_backends(it))
+        notes = "; ".join(list_some(named, MAX_BACKENDS, separator="; ") for named in (down, drained) if named)
+        backends = f"{count}  {notes}".rstrip()
+        yield _cells(it.name, it.on, it.proxy, connections if it.is_listening else "closed", backends)
         for route in it.routes:
             yield _cells(
                 f"  {route.name}", "", "", "", f"{route.backends_up}/{route.backends}" if route.backends else "-"

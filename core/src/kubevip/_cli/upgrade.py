@@ -1,4 +1,9 @@
-"""`kubevip reload --upgrade` asks the running daemon to become the version of this command, and waits for that."""
+"""The client side of `kubevip reload --upgrade`, which upgrades the running daemon without downtime.
+
+The command asks the daemon to replace itself with the installed version. The daemon does that by execve(2), which
+closes the connection, so the command then polls until the new version holds the addresses. The daemon's "incarnation"
+counts its starts: an upgrade keeps the number, and a restart after a crash raises it.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +67,7 @@ def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
         try:
             now = _describe_process(client)
         except (NoDaemonError, HungUpError) as error:  # the new version is starting
-            if not client.path.exists() and was_socket_missing:  # twice: a start replaces the file, too
+            if not client.path.exists() and was_socket_missing:  # twice, because a start replaces the file
                 raise ControlError(_STOPPED) from None
             was_socket_missing = not client.path.exists()
             why = _STOPPED if was_socket_missing else str(error)

@@ -1,1 +1,1 @@
-"""Turns the users' configuration into the desired state: reads, merges, resolves names, reports problems."""
+"""Turns the user's configuration into the desired state: reads it, merges it, resolves names, and reports problems."""

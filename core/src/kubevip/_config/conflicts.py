@@ -1,6 +1,8 @@
-"""Finds conflicts: equal names of several sources, and listeners on one socket.
+"""Finds conflicts in a configuration: two items with the same name, and two listeners on the same socket.
 
-If two sources use one name, the source that is configured first wins.
+Several sources (such as a file and the Kubernetes API) each publish a snapshot of the desired state. `merge` joins the
+snapshots; if two use the same name, the source that is configured first wins. `Listeners` then checks each load
+balancer's port. `resolve.py` calls both. An "instance" is one configured plugin, such as the election "raft".
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
     The result takes its cluster, node name and digest from the first snapshot that has one, and lists the items of all
     parts beside the others.
     """
-    snapshots = [each for it in snapshots for each in (it, *(it.parts[name] for name in sorted(it.parts)))]
+    snapshots = _flatten_parts(snapshots)
     problems: list[Problem] = []
 
     def join(what: str, items: Iterable[NamedT]) -> tuple[NamedT, ...]:
@@ -70,12 +72,21 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
     return desired, problems
 
 
+def _flatten_parts(snapshots: Sequence[Desired]) -> list[Desired]:
+    """Return each snapshot followed by its parts (`Desired.parts`), which are sorted by name."""
+    flat: list[Desired] = []
+    for snapshot in snapshots:
+        flat.append(snapshot)
+        flat.extend(snapshot.parts[name] for name in sorted(snapshot.parts))
+    return flat
+
+
 def _taken(what: str, name: str, places: Places) -> str:
     return f"{what} {name!r} is configured already, at {places.root}, which wins"
 
 
 class Listeners:
-    """The sockets of providers, and of the load balancers that were added.
+    """Tracks which sockets are in use by plugins and by load balancers, to refuse a second user of a socket.
 
     A socket whose address is None listens on every address of the machine. Owners are named as messages name them:
     "load balancer 'web'".
@@ -84,8 +95,9 @@ class Listeners:
     def __init__(self, vips: Mapping[str, VirtualIP], members: Iterable[Member]) -> None:
         self._vips = vips
         self._members = {str(member.address) for member in members}
+        # For each transport and port: the owner of each address.
         self._taken: dict[tuple[str, int], dict[IPAddress | None, str]] = {}
-        self._passing_on: set[str] = set()
+        self._passing_on: set[str] = set()  # the load balancers that forward packets without binding their port
 
     def reserve(self, owner: str, sockets: Iterable[Socket]) -> None:
         """Keep the sockets of a provider free for it."""
@@ -99,15 +111,17 @@ class Listeners:
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
         taken = self._taken.setdefault((transport_of(balancer.protocol), balancer.port), {})
         for address in addresses:
-            if address is None or address.is_unspecified:
+            if address is None or address.is_unspecified:  # a wildcard overlaps every address of its family
                 others = ((at, it) for at, it in taken.items() if it not in self._passing_on)
                 owners = [it for at, it in others if not at or not address or at.version == address.version]
             else:
-                places = (address,) if passes_on else (address, type(address)(0), None)
-                owners = [taken.get(at, "") for at in places]
+                wildcard = type(address)(0)  # 0.0.0.0 or ::
+                overlapping = (address,) if passes_on else (address, wildcard, None)
+                owners = [taken.get(at, "") for at in overlapping]
             clashing = next(filter(None, owners), None)
             if clashing is not None:
                 return f"{clashing} listens on {_format_socket(address, balancer.port)} already"
+        # A backend on the listener's own address and port would be a loop.
         own = {str(it) for it in addresses if it and not it.is_unspecified} or self._members
         for backend in balancer.backends:
             if backend.port == balancer.port and backend.address in own:

@@ -1,4 +1,9 @@
-"""Looks up the instances that items name: an election "raft", an announcer "arp", a proxy "tcp"."""
+"""Looks up the plugins that a configuration refers to by name, such as the election "raft" or the proxy "tcp".
+
+A provider is a service that a plugin offers. An instance is a provider with a name and a section of settings. A name
+that the configuration uses but does not configure stands for the provider of that name with its default settings.
+`resolve.py` asks for each name; the result is cached, and a failure comes with a message for the user.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +37,14 @@ class Lookup:
 
 
 class Instances:
-    """Looks instances up by kind and name. `configured` lists the configured instances, in order."""
+    """Looks instances up by kind and name. `configured` has the instances that the configuration lists, in order."""
 
     def __init__(self, configured: Iterable[Instance], registry: PluginRegistry) -> None:
         self.configured = {(instance.kind, instance.name): instance for instance in configured}
         self.registry = registry
         self._known: dict[InstanceKey, Lookup] = {}
         self._positions: dict[InstanceKey, int] = {}
-        self._claimed: dict[str, Instance] = {}
+        self._claimed: dict[str, Instance] = {}  # the first user of each exclusive resource; see `Provider.claims`
         self._guesses = Guesses()
 
     @property
@@ -62,18 +67,18 @@ class Instances:
             self._positions[key] = len(self._positions)
             instance = self.configured.get(key)
             if instance is not None:
-                lookup = self._open(instance)
+                lookup = self._load(instance)
             else:
                 section = Section(provider=name, places=Places(root=places.at(*path)))
-                lookup = self._open(Instance(kind=kind, name=name, section=section))
+                lookup = self._load(Instance(kind=kind, name=name, section=section))
             self._known[key] = lookup
         if lookup.problems and key not in self.configured:
             place = places.at(*path)
             return evolve(lookup, problems=tuple(evolve(problem, place=place) for problem in lookup.problems))
         return lookup
 
-    def _open(self, instance: Instance) -> Lookup:
-        """Find the provider of an instance and structure its section."""
+    def _load(self, instance: Instance) -> Lookup:
+        """Find the provider of an instance, and convert the instance's section into the provider's settings."""
         kind = instance.kind
         section = instance.section
         provider = self.registry.provider(kind, section.provider)
@@ -87,6 +92,7 @@ class Instances:
                 return Lookup(problems=error.problems)
             why = f"{kind.value} {instance.name!r} has to be configured: {error.problems[0].message}"
             return Lookup(problems=(section.places.problem(why),))
+        # Two instances must not use the same resource, such as one Kubernetes Lease.
         claim: str = provider.claims(config) if provider.claims is not None else ""
         first = self._claimed.setdefault(claim, instance) if claim else instance
         if first is not instance:
@@ -109,7 +115,8 @@ class Instances:
         providers = self.registry.providers(kind)
         types = (protocol for provider in providers.values() for protocol in provider.protocols)
         known = dict.fromkeys(types if is_type else (*configured, *providers))
-        meant = (is_type and TYPE_ADVICE.get(name)) or self._guesses.did_you_mean(name, known)
+        advice = TYPE_ADVICE.get(name) if is_type else None
+        meant = advice or self._guesses.did_you_mean(name, known)
         if meant:
             return f"there is no {'type' if is_type else kind.value} {name!r}{meant}"
         return self.registry.why_missing(kind, name)

@@ -1,7 +1,8 @@
 """Keeps a copy of the last configuration file that worked, so that a node can restart despite a typo in the file.
 
-A node that starts with the copy still follows the file: its source refuses the file again, in the log and in the
-status, and accepts the file when it is fixed.
+The daemon calls `choose` when it starts, and `save` whenever a new file is in effect. A node that starts with the copy
+still watches the file: it reports the file's errors in the log and in the status, and applies the file when it is
+fixed.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ class LastGood:
             if kept is None:
                 raise
         else:
-            kept = self.load(unless=loaded.file.text) if loaded.base == base_of(self._options.config) else None
+            is_from_file = loaded.base == base_of(self._options.config)  # and not from environment variables
+            kept = self.load(unless=loaded.file.text) if is_from_file else None
             if kept is None or not self._is_refused(loaded, kept):
                 return loaded
         logger.error("%s is refused: starting with its last good version, %s", self._options.config, self.path)
@@ -81,6 +83,7 @@ class LastGood:
         save_file(self.path, text)
 
     def _is_refused(self, loaded: Loaded, kept: Loaded) -> bool:
+        """Return whether a node that runs with the copy `kept` would refuse a reload of the file `loaded`."""
         machine = read_machine()
         for file in (loaded.file, kept.file):  # a typo may be in this node's own entry
             with suppress(ConfigError):

@@ -1,4 +1,4 @@
-"""The settings of one process, from its command line and environment; they are known before any source is read."""
+"""The settings of one process, from its command line and environment; they are known before any file is read."""
 
 from __future__ import annotations
 
@@ -46,12 +46,17 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     """
 
     def pick(option: str, *variables: str) -> tuple[str | None, str]:
+        """Return the value of an option, or else of the first variable that is set, and the name of its origin."""
         value = given.get(option)
         if value is not None:
             return str(value), "--" + option.replace("_", "-")
-        return next(((environment[name], name) for name in variables if environment.get(name)), (None, ""))
+        for name in variables:
+            if environment.get(name):
+                return environment[name], name
+        return None, ""
 
     def choose(option: str, variable: str, default: str, allowed: tuple[str, ...]) -> str:
+        """Return the value of an option that must be one of `allowed`."""
         text, origin = pick(option, variable)
         chosen = (text or default).lower()
         if chosen not in allowed:
@@ -61,14 +66,16 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     config, _ = pick("config", "KUBEVIP_CONFIG")
     plugins, _ = pick("plugins", "KUBEVIP_PLUGINS")
     node, _ = pick("node", "KUBEVIP_NODE", "NODE_NAME")
-    instance = instance_name(pick("instance")[0], environment)
+    given_instance, _ = pick("instance")
+    given_state_dir, _ = pick("state_dir")
+    instance = instance_name(given_instance, environment)
     return Options(
         config=Path(config) if config else DEFAULT_CONFIG,
         is_config_named=bool(config),
         plugins=split_names(plugins) if plugins is not None else None,
         node=node,
         instance=instance,
-        state_dir=Path(state_dir_path(pick("state_dir")[0], environment, instance)),
+        state_dir=Path(state_dir_path(given_state_dir, environment, instance)),
         log_level=choose("log_level", "KUBEVIP_LOG_LEVEL", "info", LOG_LEVELS),
         log_format=choose("log_format", "KUBEVIP_LOG_FORMAT", "text", LOG_FORMATS),
         insecure=bool(given.get("insecure")),

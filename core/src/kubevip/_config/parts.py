@@ -1,8 +1,14 @@
-"""Keeps the resolved configuration up to date as sources publish snapshots: only parts that differ are resolved again.
+"""Resolves the configuration incrementally, so that one changed Kubernetes Service among thousands costs little.
 
-The "frame" consists of the items that snapshots list outside of `Desired.parts`, and is resolved as a whole. Each part
-is resolved separately, so an unchanged part costs nothing. The "pool" consists of the parts that share a name or an
-address with each other or with the frame. The pool is resolved together with the frame, which settles those conflicts.
+To resolve is to look up all names and validate all items (`resolve.py`). `Sources` calls `Resolution.update` whenever a
+source of configuration publishes a new snapshot. This module uses four terms:
+- A *part* is an independent piece of a snapshot (`Desired.parts`), such as one Service. Each part is resolved
+  separately, and only when it has changed.
+- The *frame* is everything outside the parts, such as elections and groups, to which parts may refer. It is resolved as
+  a whole. When its result changes, all parts are resolved again.
+- A *claim* is a name, an address or a port that only one part may use.
+- The *pool* is the set of parts that cannot be resolved alone, mostly because they share a claim with another part or
+  with the frame. The pool is resolved together with the frame, which settles those conflicts.
 """
 
 from __future__ import annotations
@@ -42,7 +48,7 @@ class Resolution:
     def _reset(self) -> None:
         self._snapshots: Mapping[str, Desired] = {}
         self._frame: Frame | None = None
-        self._resolved: Resolved | None = None
+        self._resolved: Resolved | None = None  # the last result; None when it has to be merged again
         self._parts: PersistentMap[PartName, Resolved] = PersistentMap()
         self._with_problems: dict[PartName, Resolved] = {}
         """The parts that have a problem."""
@@ -67,6 +73,8 @@ class Resolution:
     async def _update(self, snapshots: Mapping[str, Desired]) -> Resolved:
         before = self._snapshots
         self._snapshots = snapshots
+
+        # Update the claims. `changed` has the parts to resolve, `touched` the parts whose conflicts may have changed.
         changed = dict.fromkeys(_changed(before, snapshots))
         touched = dict(changed)
         async for name in in_turns(changed):
@@ -75,12 +83,17 @@ class Resolution:
         if has_frame_changed:
             self._taken = frozenset(claim for desired in snapshots.values() for claim in _claims_of_frame(desired))
             touched |= dict.fromkeys(_names(snapshots))
+
+        # Decide which parts are in the pool now.
         pool = set(self._pool.difference(touched))
         async for name in in_turns(touched):
             if self._clashes(name):
                 pool.add(name)
-        if has_frame_changed or self._pool.symmetric_difference(pool) or not pool.isdisjoint(changed):
-            changed |= dict.fromkeys(self._pool.symmetric_difference(pool))
+
+        # Resolve the frame and the pool again, if either has changed.
+        entered_or_left = self._pool.symmetric_difference(pool)
+        if has_frame_changed or entered_or_left or not pool.isdisjoint(changed):
+            changed |= dict.fromkeys(entered_or_left)
             self._pool = frozenset(pool)
             frame = await self._resolve_frame()
             if frame != self._frame:
@@ -124,6 +137,7 @@ class Resolution:
     # Resolving
 
     async def _resolve_frame(self) -> Frame:
+        """Resolve the frame together with the pool; in a thread, if they are large."""
         pooled = dict[str, PersistentMap[str, Desired]]()
         for source, name in self._pool:
             part = self._snapshots[source].parts[name]
@@ -134,9 +148,10 @@ class Resolution:
         make = partial(resolve_frame, snapshots, self._registry)
         if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._pool) <= PER_TURN:
             return make()
-        return await in_background(make, self._limiter)  # no renewal of a lease waits for it
+        return await in_background(make, self._limiter)  # so that leases are renewed meanwhile
 
     def _resolve_part(self, name: PartName) -> None:
+        """Resolve one part alone, or drop its result if the part is gone or in the pool."""
         assert self._frame is not None  # the frame is resolved first
         part = _part(self._snapshots, name)
         had_problems = self._with_problems.pop(name, None) is not None
@@ -154,7 +169,7 @@ class Resolution:
             self._resolved = None
 
     def _merge_all(self) -> Resolved:
-        """Merge the resolved common items with the resolved parts."""
+        """Merge the resolved frame with the resolved parts."""
         assert self._frame is not None  # the frame is resolved first
         frame = self._frame.resolved
         faulty = self._with_problems.values()
@@ -181,7 +196,8 @@ def _names(snapshots: Mapping[str, Desired]) -> Iterator[PartName]:
 def _changed(before: Mapping[str, Desired], now: Mapping[str, Desired]) -> Iterator[PartName]:
     """Yield the names of the parts that are another object than before, or in one of the two only."""
     for source in {**before, **now}:
-        old, new = (it[source].parts if source in it else PersistentMap[str, Desired]() for it in (before, now))
+        old = before[source].parts if source in before else PersistentMap[str, Desired]()
+        new = now[source].parts if source in now else PersistentMap[str, Desired]()
         yield from ((source, name) for name in new.changed_since(old))
 
 
@@ -190,7 +206,7 @@ def _without_parts(snapshots: Mapping[str, Desired]) -> list[tuple[str, Desired]
 
 
 def _is_self_contained(part: Desired) -> bool:
-    """Return whether a part can be resolved alone, with only the groups and instances of the frame."""
+    """Return whether a part can be resolved alone, with only the groups and plugin settings of the frame."""
     if part.instances or part.agents or part.members or part.parts:
         return False
     own = {vip.name for vip in part.vips}

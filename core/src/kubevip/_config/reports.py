@@ -1,4 +1,8 @@
-"""Logs the problems of a running node's configuration, and passes them to the status."""
+"""Reports what happens to a running node's configuration: to the log, the status, and the plugins that observe events.
+
+Each source of configuration (such as the file, or the Kubernetes API) publishes snapshots. `Sources` tells this module
+whether a snapshot was refused or is in effect, and which of its items have problems.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ class ConfigReports:
 def fold(problems: Sequence[Problem]) -> tuple[Problem, ...]:
     """Join problems with one place and one reason into one, and count the items that are left out because of it.
 
-    One setting of a source may be the group of hundreds of addresses.
+    One wrong setting can affect hundreds of addresses, and should not fill the log.
     """
     counts: dict[tuple[object, ...], int] = {}
     first: dict[tuple[object, ...], Problem] = {}

@@ -1,8 +1,13 @@
-"""Turns the snapshots of all sources into one value: every name is looked up, every section is structured, once.
+"""Resolves a configuration: merges the snapshots of all sources, looks up every name, and validates every section.
 
-This module has no side effects. An invalid object is left out, together with all objects that depend on it, and each
-gets a problem that names it. The other objects stay. `validation.py` decides whether a problem leaves out one object or
-rejects the whole file.
+Items refer to plugins by name: a group to its election, a virtual IP to its announcers (which make the address
+reachable), a load balancer to its proxy. Each such name stands for an instance, which is one plugin service with its
+settings. An agent is an instance that only runs in the background, and an observer is an instance that receives events.
+To "structure" a section is to convert its raw YAML values into the plugin's configuration class.
+
+The order is groups, virtual IPs, load balancers, agents. An invalid object is left out, together with all objects that
+depend on it, and each gets a problem that names it. The other objects stay. `validation.py` decides whether a problem
+leaves out one object or rejects the whole file. This module has no side effects.
 """
 
 from __future__ import annotations
@@ -49,7 +54,7 @@ class NoElectionProblem(Problem):
 
 @frozen(kw_only=True)
 class Frame:
-    """The instances, groups and members that the parts of a configuration may refer to.
+    """The shared settings of a configuration, against which its independent parts (`Desired.parts`) are resolved.
 
     `groups` has each configured or named group, by name; None: the group is left out. `resolved` is the desired state
     without the parts.
@@ -106,13 +111,14 @@ class _Resolver:
         self.desired = desired
         self.frame = frame
         self.problems = problems
-        self.causes = list(problems)
-        self.used: dict[InstanceKey, ResolvedInstance] = {}
+        self.causes = list(problems)  # the problems that the user has to fix, without their consequences
+        self.used: dict[InstanceKey, ResolvedInstance] = {}  # the instances that have to be opened
         self.groups: dict[str, Group] = {}
         self.named_groups: list[str] = []
         self.guesses = Guesses()
 
     def resolved(self) -> Resolved:
+        """Resolve all items, and return the valid ones with the instances that they use."""
         self.groups = {group.name: group for group in self._groups()}
         vips = {vip.name: vip for vip in self._vips()}
         balancers = tuple(self._load_balancers(vips))
@@ -159,6 +165,7 @@ class _Resolver:
             self.causes.append(places.problem(why, *path, severity=severity))
 
     def _is_incomplete(self, what: str, name: str) -> bool:
+        """Return whether the source has already reported an error of this item. Such an item is never started."""
         return (what, name) in self.desired.incomplete
 
     # Instances
@@ -256,14 +263,17 @@ class _Resolver:
     # Virtual IPs
 
     def _vips(self) -> Iterator[VirtualIP]:
-        holders = {_address_key(member.address): f"member {member.name!r} has it" for member in self.frame.members}
+        """Yield the valid virtual IPs. No two of them, and no member, may have the same address."""
+        address_users = {
+            _address_key(member.address): f"member {member.name!r} has it" for member in self.frame.members
+        }
         for vip in self.desired.vips:
             is_incomplete = self._is_incomplete("virtual IP", vip.name)
-            why = holders.get(_address_key(vip.address, vip.interface))
+            why = address_users.get(_address_key(vip.address, vip.interface))
             if why is not None and not is_incomplete:
                 self._leave_out("virtual IP", vip.name, f"{vip.address}: {why}", vip.places, "address")
                 continue
-            holders[_address_key(vip.address, vip.interface)] = f"virtual IP {vip.name!r} has it"
+            address_users[_address_key(vip.address, vip.interface)] = f"virtual IP {vip.name!r} has it"
             announced = self._resolve_announcers(vip)
             if not self._is_group(vip.group):
                 why = f"it needs group {vip.group!r}"
@@ -310,6 +320,7 @@ class _Resolver:
         return {vip.name for predict, config in sources if predict is not None for vip in predict(config).vips}
 
     def _load_balancers(self, vips: Mapping[str, VirtualIP]) -> Iterator[LoadBalancer]:
+        """Yield the valid load balancers, each with its proxy and with only its valid virtual IPs."""
         if not self.desired.load_balancers:
             return
         listeners = Listeners(vips, self.frame.members)
@@ -318,13 +329,14 @@ class _Resolver:
             if sockets is not None:
                 listeners.reserve(f"{instance.kind.value} {instance.name!r}", sockets(instance.config))
         configured = {vip.name: None for vip in self.desired.vips}
-        names = {
+        hints = {  # for a user who wrote the address of a virtual IP instead of its name
             str(vip.address): f": that is the address of {vip.name!r}, write its name" for vip in self.desired.vips
         }
         for written in self.desired.load_balancers:
             balancer = written
             places = written.places
-            unknown = (it for it in written.bind_to if it not in configured and it not in names)
+            # An entry of `bindTo` that is an address, and no virtual IP, is an address of the node itself.
+            unknown = (it for it in written.bind_to if it not in configured and it not in hints)
             own = next((address for address in map(_parse, unknown) if address is not None), None)
             if own:
                 balancer = evolve(written, bind_to=(), own_address=own)
@@ -342,7 +354,7 @@ class _Resolver:
                 if name in configured or name in self._predict_vip_names():
                     self.problems.append(places.problem(f"virtual IP {name!r} is left out", "bindTo", index))
                 else:
-                    meant = names.get(name) or self.guesses.did_you_mean(name, configured)
+                    meant = hints.get(name) or self.guesses.did_you_mean(name, configured)
                     self._add_problems(places.problem(f"there is no virtual IP {name!r}{meant}", "bindTo", index))
             for name in balancer.backend_sources:
                 if (Kind.SOURCE, name) not in self.frame.instances.configured:
@@ -361,6 +373,7 @@ class _Resolver:
                 yield proxied
 
     def _passes_on(self, balancer: LoadBalancer) -> bool:
+        """Return whether the load balancer's proxy forwards packets without binding the port."""
         found = self.frame.instances.look_up(Kind.PROXY, balancer.proxy, Places()).found
         return found is not None and found.provider.passes_on is not None and found.provider.passes_on(balancer)
 

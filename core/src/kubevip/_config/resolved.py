@@ -1,6 +1,8 @@
-"""The configuration after all sources were merged and every name in it was looked up.
+"""The result of resolving a configuration: all sources are merged, and every name is looked up and valid.
 
-The values compare without regard to places, so that a comment added to a file changes nothing.
+`resolve.py` makes these values, and the runtime starts a task for each item in them. An instance is one plugin service
+(a provider) with its settings. A part is an independent piece of a large configuration, such as one Kubernetes Service.
+The values compare without regard to their places in a file, so that an added comment changes nothing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Merges the newest good snapshot of each source, resolves the result, and hands it to the runtime."""
+"""Collects the configuration from all sources, and hands the merged result to the runtime.
+
+A source is a plugin that publishes snapshots of the desired state, for example from the configuration file or from the
+Kubernetes API. `Sources.follow` runs one source and stores its newest good snapshot. `Sources.run` merges the
+snapshots, applies edits of backends (such as drained ones), resolves all names, and sets `wanted`, which the reconciler
+follows. If a source rejects its input, its previous snapshot stays in effect.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +88,7 @@ class Sources:
     :param resolved: the result of merging `loaded` with `base`. `wanted` starts with this value, so no source has to
         publish its file again.
     :param editors: edit the backends of all load balancers, in this order.
-    :param notify: sends an event to the observers.
+    :param notify: sends an event to the plugins that observe events.
     """
 
     def __init__(
@@ -105,7 +111,7 @@ class Sources:
         self._base = base
         self._status = status
         self._validate_text = validate_text or partial(_validate_names, registry)
-        self._snapshots: dict[str, Desired] = dict(loaded or {})
+        self._snapshots: dict[str, Desired] = dict(loaded or {})  # the newest good snapshot of each source
         self._merged: dict[str, Desired] = {}  # the snapshots that are in `wanted`
         self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._changed = Event()
@@ -121,7 +127,7 @@ class Sources:
         edited = [self._edits.edit(desired) for desired in snapshots]
         if resolved is None or edited != snapshots:
             resolved = resolve(edited, registry)
-        configured = _followed(base, self._snapshots).keys() | self._snapshots.keys()
+        configured = _configured_snapshots(base, self._snapshots).keys() | self._snapshots.keys()
         self._set_wanted(resolved, self._snapshots, changed=list(self._snapshots), configured=configured)
 
     async def run(self) -> None:
@@ -131,7 +137,7 @@ class Sources:
             self._changed = Event()
             by_source = dict(self._snapshots)
             revisions = self._edits.revisions
-            configured = _followed(self._base, by_source)
+            configured = _configured_snapshots(self._base, by_source)
             resolved = await self._resolution.update(await self._edits.update(configured))
             if not self._changed.is_set():  # else a newer snapshot may name further sources
                 self._forget_removed_sources(configured)
@@ -221,7 +227,7 @@ class Sources:
         """Validate a snapshot of the source `name` together with the snapshots of the sources before it."""
         by_source = dict(self._snapshots)
         before = by_source.pop(name, None)
-        earlier = takewhile(lambda each: each != name, _followed(self._base, by_source | {name: desired}))
+        earlier = takewhile(lambda each: each != name, _configured_snapshots(self._base, by_source | {name: desired}))
         known = [self._base if each == "" else by_source.get(each, _NOTHING) for each in earlier]
         problems = self._validate_text(known, desired, before)
         errors = errors_of(problems)
@@ -230,6 +236,7 @@ class Sources:
         return errors
 
     def _publish(self, name: str, desired: Desired) -> None:
+        """Accept a new snapshot of the source `name`, unless one of its backends is unusable."""
         for balancer, backends in desired.backends.items():
             why = why_unusable_backends(backends)
             if why:
@@ -245,6 +252,7 @@ class Sources:
         self._reloads.count_result(name)
 
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
+        """Report that the source `name` could not read its input. Its previous snapshot stays in effect."""
         before = self._reports.refusals.get(name)
         if not self._reloads.is_file(name) and before is not None and before.problems == tuple(problems):
             return  # a source that polls repeats its refusal
@@ -265,7 +273,7 @@ class Sources:
         changed: Sequence[str],
         configured: Collection[str],
     ) -> None:
-        """Publish `resolved`, the merger of the snapshots `by_source`; `changed` names the sources with new ones."""
+        """Publish `resolved`, the merged snapshots of `by_source`; `changed` names the sources with new snapshots."""
         for name in changed:
             self._reports.note_in_effect(name, by_source[name])
         self._merged = {name: desired for name, desired in by_source.items() if name in configured}
@@ -284,7 +292,7 @@ def _validate_names(
     return validate(known, desired, registry).errors
 
 
-def _followed(base: Desired, by_source: Mapping[str, Desired]) -> dict[str, Desired]:
+def _configured_snapshots(base: Desired, by_source: Mapping[str, Desired]) -> dict[str, Desired]:
     """Return the snapshots of the sources that are configured, in order, by their names; "" is the base."""
     ordered = {"": base}
     waiting = [base]

@@ -1,6 +1,11 @@
-"""Asks each provider to describe its actions for a configuration on this machine; changes nothing.
+"""Predicts what a configuration would do on this machine, and finds its problems, without changing anything.
 
-A daemon refuses a changed file for the errors in these descriptions. `kubevip check` and `plan` print them.
+The configuration consists of instances, each of which is one plugin service (a provider) with its settings. This module
+calls each provider's `describe` with an `Outlook`, which holds the facts about the machine and the items that the
+instance would serve. The provider answers with its planned actions and any problems.
+
+`kubevip check` and `kubevip plan` print the result of `survey`. A running daemon uses `ChangeValidator`, and refuses a
+changed file for the same errors.
 """
 
 from __future__ import annotations
@@ -95,7 +100,7 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     resolved, awaited = _add_awaited((loaded.base, loaded.file), validation.resolved, registry)
     machine = read_machine()
     is_here = True
-    later = [vip for vips in awaited.values() for vip in vips]
+    awaited_vips = [vip for vips in awaited.values() for vip in vips]
     try:
         node = node_name(options, node_name=resolved.node_name, members=resolved.members, machine=machine)
     except ConfigError:
@@ -103,15 +108,16 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
             raise
         node = resolved.members[0].name
         is_here = False
-    answers = _collect_descriptions(options, resolved, node, machine, "node", later)
+    answers = _collect_descriptions(options, resolved, node, machine, "node", awaited_vips)
     if is_here:
         problems = [*_problems_of(answers), *_find_unusable_addresses(resolved.vips, node, machine)]
     else:  # the nodes may have the interfaces and certificates that this machine lacks
         insecure = options._replace(insecure=True)
         without_certificates = _problems_of(
-            _collect_descriptions(insecure, resolved, node, machine, "elsewhere", later)
+            _collect_descriptions(insecure, resolved, node, machine, "elsewhere", awaited_vips)
         )
         errors = errors_of(_problems_of(answers))
+        # An error that disappears when certificates are not required is only a warning here.
         problems = [it if it in without_certificates else evolve(it, severity=Severity.WARNING) for it in errors]
     problems += find_certificate_problems(resolved)
     if not validation.errors:  # else the users of a section may be left out
@@ -134,7 +140,10 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
 def _add_awaited(
     known: Sequence[Desired], resolved: Resolved, registry: PluginRegistry
 ) -> tuple[Resolved, dict[str, list[VirtualIP]]]:
-    """Return `Survey.resolved` and `Survey.awaited`. A source marks an awaited virtual IP as incomplete."""
+    """Return `Survey.resolved` and `Survey.awaited`, for sources that learn an address later, as by DHCP.
+
+    Such a source predicts the virtual IP, and marks it as incomplete.
+    """
     named: list[VirtualIP] = []
     source_of: dict[str, str] = {}
     fixed = {vip.name for vip in resolved.vips}
@@ -211,7 +220,11 @@ def _collect_descriptions(
     caller: Literal["daemon", "node", "elsewhere"],
     awaited: Iterable[VirtualIP] = (),
 ) -> list[Answer]:
-    """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers.
+    """Ask every instance to describe its actions, and return the answers in the order of `kubevip plan`.
+
+    First come sources and elections. Then come each group's proxies, health checks and announcers (which make its
+    addresses reachable). Last come the proxies without a virtual IP, agents (background tasks) and observers (which
+    receive events).
 
     :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
     """
@@ -254,9 +267,10 @@ def _collect_descriptions(
     for election in resolved.of_kind(Kind.ELECTION):
         groups = {group.name for group in resolved.groups if group.election == election.name}
         ask(Kind.ELECTION, election.name, evolve(base, vips=tuple(it for it in resolved.vips if it.group in groups)))
-    witness_elections = {it.instance.name for it in answers if it.description.holds_nothing}
+    # In these elections this node only votes, so it runs nothing for their groups.
+    vote_only_elections = {it.instance.name for it in answers if it.description.holds_nothing}
     for group in resolved.groups:
-        if group.election in witness_elections:
+        if group.election in vote_only_elections:
             continue
         vips = tuple(vips_of[group.name])
         ask_proxies(bound_to[group.name], vips, group.name)

@@ -2,6 +2,9 @@
 
 An error in the file itself, such as an unknown name, rejects the whole file, and the daemon keeps its running
 configuration. If the machine currently lacks an interface or a port, only the item that needs it is left out.
+
+Besides the file, a configuration may have further sources, such as the command line and Kubernetes. Each publishes a
+snapshot (`Desired`), and a snapshot is validated together with the snapshots that come before it.
 """
 
 from __future__ import annotations
@@ -24,13 +27,13 @@ if TYPE_CHECKING:
     from kubevip._plugins.registry import PluginRegistry
 
 
-#: No service is assigned a port from here on (RFC 6335, 6).
+#: The first of the dynamic ports, which are assigned to no service (RFC 6335, 6).
 FIRST_DYNAMIC_PORT = 49152
 
 
 @frozen(kw_only=True)
 class Validation:
-    """A text, resolved together with the snapshots before it, and its problems in file order."""
+    """The result of validating a configuration file: the resolved items, and all problems in file order."""
 
     resolved: Resolved
     problems: tuple[Problem, ...]
@@ -50,9 +53,13 @@ def validate(known: Sequence[Desired], desired: Desired, registry: PluginRegistr
     """Validate the snapshot `desired`, which is merged after the snapshots `known`."""
     resolved = resolve((*known, desired), registry)
     problems_of_others = resolve(known, registry).causes if any(it.text_digest for it in known) else ()
+
+    # The source has found some problems itself, and they must not be reported twice.
     reported = {problem.place for problem in desired.problems}
-    wrong = [problem.place.path for problem in errors_of(desired.problems)]
-    lists = {path[:-depth] for path in wrong for depth in range(1, len(path)) if isinstance(path[-depth], int)}
+    lists_with_errors: set[tuple[str | int, ...]] = set()
+    for error in errors_of(desired.problems):
+        path = error.place.path
+        lists_with_errors.update(path[:index] for index in range(1, len(path)) if isinstance(path[index], int))
     refused: set[Place] = set()
     further: list[Problem] = []
     predicted = _predict_source_problems(resolved, (*known, desired), registry)
@@ -60,7 +67,7 @@ def validate(known: Sequence[Desired], desired: Desired, registry: PluginRegistr
         if problem.place in reported:  # the source knows the cause better: its warning becomes the error
             if problem.severity is Severity.ERROR:
                 refused.add(problem.place)
-        elif problem.place.path in lists:
+        elif problem.place.path in lists_with_errors:
             continue  # an entry of that list is reported already
         elif problem not in problems_of_others:
             further.append(problem)

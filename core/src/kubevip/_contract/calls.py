@@ -86,7 +86,7 @@ class Serving(Protocol):
 
 
 class Standby(Serving, Protocol):
-    """A listener on a virtual IP, prepared so that it can listen at once in each tenure. See `Proxy.serve`.
+    """A listener on a virtual IP, ready to listen at once in each tenure; it has the duties of `Proxy.serve`.
 
     While it listens, `set_drain` and `set_backends` apply at once; before that, they apply when it listens.
     """

@@ -1,4 +1,8 @@
-"""Carries out `kubevip backend`, and keeps the drained backends in the state directory."""
+"""The daemon's side of `kubevip backend drain` and `kubevip backend enable`.
+
+A drained backend gets no new connections. This module changes the set of drained backends, which elections replicate to
+the other nodes, and saves the set in the state directory so that it survives a restart.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +29,7 @@ logger = logging.getLogger("kubevip.backend")
 #: A command waits this long for the disk.
 SAVE_SECONDS = 2.0
 
+#: A message names this many backends, and counts the others.
 MAX_NAMED = 8
 
 
@@ -34,9 +39,9 @@ class BackendDrain:
     def __init__(self, state_dir: Path) -> None:
         self.drained = DrainedBackends()
         self._path = state_dir / "drained-backends.json"
-        with suppress(OSError):  # none was ever drained; else the other nodes know
+        with suppress(OSError):  # no backend was ever drained, or the other nodes will send the list
             self.drained.merge(self._path.read_text(errors="replace"))
-        self._saved = Latest(self.drained.text.value)
+        self._saved = Latest(self.drained.text.value)  # the text that is on the disk
 
     async def run(self) -> None:
         """Log and save every change, whichever node made it, until cancelled."""
@@ -65,7 +70,7 @@ class BackendDrain:
         :raises ControlError: when `name` stands for no backend, or too many are drained.
         """
         known = {str(backend) for backend in backends} | self.drained.names
-        found = {it for it in known if name in (it, it.rpartition(":")[0], it.rpartition(":")[0].strip("[]"))}
+        found = {it for it in known if _matches(name, it)}
         if not found:
             raise ControlError(f"there is no backend {name[:80]!r} (backends: {_list(known) or 'none'})")
         if is_drained and len(self.drained.names | found) > MAX_BACKENDS:
@@ -79,6 +84,12 @@ class BackendDrain:
         if saving.cancelled_caught:
             sentences.append(f"{self._path} could not be written: this node may forget it at a restart")
         return ". ".join(sentences)
+
+
+def _matches(name: str, backend: str) -> bool:
+    """Return whether `name` is the backend "ADDRESS:PORT" or its address; an IPv6 address may lack its brackets."""
+    address, _, _ = backend.rpartition(":")
+    return name in (backend, address, address.strip("[]"))
 
 
 def _list(names: Collection[str]) -> str:

@@ -1,4 +1,6 @@
-"""The server of the control socket. Each request and each response is one line of JSON.
+"""The server of the control socket, the Unix socket through which commands such as `kubevip status` reach the daemon.
+
+Each request and each response is one line of JSON:
 
     {"target": {"kind": "election", "name": "raft"}, "verb": "add", "args": {...}}    target: null or absent = the core
     {..., "user": "alice"}    optional: the person behind the client, for the log
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
     from pathlib import Path
 
-CONNECTION_LIMIT = 64  # each program that follows a group keeps one busy
+CONNECTION_LIMIT = 64  # each program that waits for changes of a group uses one connection
 BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
 IDLE_SECONDS = 10.0  # a connected client has this long to send its request, and to read the answer
 ANSWER_SECONDS = 60.0  # the longest that a request may take
@@ -48,7 +50,7 @@ _logger = logging.getLogger("kubevip.control")
 
 @frozen(kw_only=True)
 class Request:
-    """A client's request. `kind` and `name` name a provider instance; both None: the core itself.
+    """A client's request. `kind` and `name` name the plugin service to ask; both None: the core itself.
 
     `user` is the name that the client gave, or else the user ID that the kernel reports.
     """
@@ -116,6 +118,7 @@ async def serve(
 
 
 def _open_listener(path: Path) -> socket.socket:
+    """Return a listening socket at `path` that only this user can open."""
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listening.setblocking(False)
     try:
@@ -152,11 +155,12 @@ def _remove_stale(path: Path, address: str) -> None:
 
 
 def _remove_own(path: Path, identity: tuple[int, int] | None) -> None:
-    if _identity(path) == identity:  # not the one of a successor
+    if _identity(path) == identity:  # a new daemon may have replaced the file
         path.unlink(missing_ok=True)
 
 
 def _identity(path: Path) -> tuple[int, int] | None:
+    """Return the device and inode of the file at `path`, to recognize it later; None if it is missing."""
     try:
         status = path.lstat()
     except OSError:
@@ -170,6 +174,7 @@ async def _accept(
     idle_seconds: float,
     answer_seconds: float,
 ) -> None:
+    """Accept clients until cancelled, and serve at most `CONNECTION_LIMIT` of them at a time."""
     limiter = CapacityLimiter(CONNECTION_LIMIT)
 
     async def serve_one(connection: socket.socket) -> None:
@@ -233,6 +238,7 @@ async def _serve_client(
 async def _handle_request(
     line: bytes, uid: int, answer: Callable[[Request], Awaitable[object]], answer_seconds: float
 ) -> dict[str, object]:
+    """Return the response to one request. Every failure becomes an error response."""
     try:
         request = parse_request(line, uid)
     except ControlError as exc:
@@ -286,6 +292,7 @@ def _encode(value: object) -> Iterator[str]:
 
 
 async def _send(connection: socket.socket, message: Mapping[str, object], seconds: float) -> None:
+    """Send a message as one line of JSON, within `seconds`."""
     try:
         line = "".join([piece async for piece in in_turns(_encode(message))]).encode() + b"\n"
     except (TypeError, ValueError, RecursionError):

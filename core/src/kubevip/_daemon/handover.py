@@ -1,5 +1,8 @@
 """Upgrades this process to the installed version without downtime: nothing is withdrawn, closed or released.
 
+This is the old version's side of `kubevip reload --upgrade`. A service is one configured plugin, such as an election,
+and its handover is the state that it passes to the new version. The keeper is the daemon's parent process.
+
 1. The new version is tried in a process of its own. If it does not start, or refuses the file, nothing changes.
 2. Each service extends its leases, addresses or sockets for some seconds, in the kernel and in other processes.
 3. execve(2): this process runs the new version. Its PID, its children, its cleanup actions and the lock of the state
@@ -64,7 +67,7 @@ POLL_SECONDS = 0.01
 CORE = ("core", "node")
 
 #: The kinds of service whose restart would withdraw an address, or end a connection.
-_HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
+_CRITICAL_KINDS = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
 
 
 def installed_software() -> str:
@@ -103,13 +106,13 @@ def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, s
         raise ValueError(
             f"the previous version hands over in format {document.get('format')}, and this one reads {FORMAT}"
         )
-    left: dict[tuple[str, str], Handover] = {}
+    handovers: dict[tuple[str, str], Handover] = {}
     for service in document["services"]:
         descriptors = tuple(map(int, service["descriptors"]))
         for descriptor in descriptors:
             os.set_inheritable(descriptor, False)
-        left[service["kind"], service["name"]] = Handover(state=service["state"], descriptors=descriptors)
-    return left
+        handovers[service["kind"], service["name"]] = Handover(state=service["state"], descriptors=descriptors)
+    return handovers
 
 
 def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tuple[Kind, str, SupportsHandover]]:
@@ -121,9 +124,9 @@ def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tu
     for kind, name, task in services:
         if isinstance(task.service, SupportsHandover):
             found.append((kind, name, task.service))
-        elif task.service is not None and kind in _HOLDING:
+        elif task.service is not None and kind in _CRITICAL_KINDS:
             raise ControlError(f"{kind.value} {name} cannot be upgraded while it runs: restart the daemon")
-    return sorted(found, key=lambda each: _rank(each[0]))
+    return sorted(found, key=lambda each: _handover_order(each[0]))
 
 
 class Successor:
@@ -181,7 +184,7 @@ class Successor:
         :raises KubevipError: when a service cannot be handed over now, or the program cannot be run. Nothing changed.
         """
         async with AsyncExitStack() as stack:
-            left = [
+            prepared = [
                 (kind, name, await stack.enter_async_context(service.hand_over(self.seconds)))
                 for kind, name, service in services
             ]
@@ -191,8 +194,8 @@ class Successor:
             began = current_time()
             while True:
                 try:
-                    keeper = link.pass_on()
-                    handovers = [(kind.value, name, describe()) for kind, name, describe in left]
+                    variables, inherited = link.pass_on()
+                    handovers = [(kind.value, name, describe()) for kind, name, describe in prepared]
                     break
                 except BlockingIOError as error:
                     if current_time() > began + BUSY_SECONDS:
@@ -200,24 +203,25 @@ class Successor:
                     await sleep(POLL_SECONDS)
             own = Handover(state={**core(), "until": time.monotonic() + self.seconds})
             pause()
-            self._execute([*handovers, (*CORE, own)], *keeper)
+            self._execute([*handovers, (*CORE, own)], variables, inherited)
         raise AssertionError  # the line above does not return
 
     def _execute(
-        self, left: Sequence[tuple[str, str, Handover]], variables: Mapping[str, str], inherited: Sequence[int]
+        self, handovers: Sequence[tuple[str, str, Handover]], variables: Mapping[str, str], inherited: Sequence[int]
     ) -> NoReturn:
         """Run the program in this process. Nothing may wait here, or the handovers would be out of date.
 
         :raises ControlError: when that is refused.
         """
         services = [
-            {"kind": kind, "name": name, "state": it.state, "descriptors": it.descriptors} for kind, name, it in left
+            {"kind": kind, "name": name, "state": it.state, "descriptors": it.descriptors}
+            for kind, name, it in handovers
         ]
         try:
             file = open_memory()
         except OSError as error:
             raise ControlError(f"this system cannot do that: {error.strerror}") from error
-        descriptors = [file, *inherited, *(fd for _, _, it in left for fd in it.descriptors)]
+        descriptors = [file, *inherited, *(fd for _, _, it in handovers for fd in it.descriptors)]
         try:
             with os.fdopen(file, "wb", closefd=False) as memory:
                 memory.write(json.dumps({"format": FORMAT, "services": services}).encode())
@@ -233,6 +237,6 @@ class Successor:
             raise ControlError(f"{self._command[0]} cannot be run in this process: {error}") from error
 
 
-def _rank(kind: Kind) -> int:
-    """Return a kind's place in the handover: elections come first, since all else depends on their promises."""
-    return _HOLDING.index(kind) if kind in _HOLDING else len(_HOLDING)
+def _handover_order(kind: Kind) -> int:
+    """Return a kind's place in the handover: elections come first, because all else depends on their leases."""
+    return _CRITICAL_KINDS.index(kind) if kind in _CRITICAL_KINDS else len(_CRITICAL_KINDS)

@@ -1,5 +1,8 @@
 """Waits until this machine has the address of a configured member, which determines the node's name.
 
+All nodes may share one configuration file, so a node finds out which member it is by looking for the member's address
+on its interfaces. `node.py` runs this module instead of a node until that succeeds.
+
 The address may appear late because of a slow DHCP server, an unplugged cable or a bond that needs some seconds. While
 the node waits, the log and `kubevip status` name the missing address. The node also reloads the configuration when it
 changes, because the mistake may be there.
@@ -41,8 +44,8 @@ class Identification:
         self._loaded = loaded
         self._command_received = Event()
         self._is_stopped = False
-        self._missing = ""
-        self._seen = self._stat_file()
+        self._missing = ""  # the message that says which address is missing
+        self._seen = self._stat_file()  # the version of the file that was read last
 
     async def wait(self) -> tuple[Options, Loaded] | None:
         """Return the options with the name of this node, and the configuration that has it; None when asked to stop."""
@@ -69,7 +72,7 @@ class Identification:
         self._missing = missing
 
     def obey(self, command: Command) -> None:
-        """Carry out a command of the keeper."""
+        """Carry out a command of the keeper, the parent process that forwards signals."""
         self._is_stopped = self._is_stopped or command is Command.STOP
         if command is Command.RELOAD:
             self._seen = None
@@ -100,6 +103,7 @@ class Identification:
             logger.error("%s", problem)
 
     async def _answer(self, request: Request) -> object:
+        """Answer the control socket: `status` shows what this node waits for, and all else is refused."""
         host = read_machine().host_name
         if request.verb != "status" or request.kind is not None:
             raise ControlError(f"{host} does not take part yet: {self._missing}")

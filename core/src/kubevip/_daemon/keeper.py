@@ -1,9 +1,13 @@
 """The control process's end of the pipes to the keeper, the parent process that cleans up after a crash.
 
+The control process is the daemon itself. It sends the keeper heartbeats and cleanup actions ("wills"), such as removing
+the virtual IPs, which the keeper runs if this process dies. The keeper's messages, and its death, are passed on as a
+`Command`. `kubevip_keeper._protocol` defines the messages.
+
 A cleanup action is in the pipe when `will` returns, so it survives a crash of this process. If the keeper is stuck and
-the pipe is full, messages are queued here, and a second pipe shows the keeper that messages are pending. If this
-process dies with pending messages, the keeper does not notify the peers, because it may lack a cleanup action that must
-run first. The keeper's messages, and its death, are passed on as a `Command`.
+the pipe is full, messages are queued here, and a second pipe (`owed_fds`) shows the keeper that messages are pending.
+If this process dies with pending messages, the keeper does not notify the peers, because it may lack a cleanup action
+that must run first.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ class NoKeeper:
 
 
 class KeeperLink:
-    """The link to a living keeper; `will` is the `Will` of every `Host`. Use it in the event-loop thread only."""
+    """The link to a running keeper. Use it in the event-loop thread only."""
 
     def __init__(
         self,
@@ -212,6 +216,7 @@ class KeeperLink:
             self._write(encode({"alive": next_within_seconds}))  # a short write is atomic (pipe(7))
 
     def _send_message(self, subject: object, message: Mapping[str, object]) -> None:
+        """Send a message, or queue it if the pipe is full. It replaces a queued message with the same `subject`."""
         line = encode(message)
         if self._unsent or self._waiting:  # keep the order, except that a message replaces one on its subject
             self._waiting[subject] = line
@@ -231,18 +236,20 @@ class KeeperLink:
             return b""
 
     async def _send_waiting(self) -> None:
+        """Send the queued messages whenever the pipe has room, until cancelled."""
         while True:
             await self._has_waiting.wait()
             while self._unsent:
                 await wait_writable(self._write_fd)
                 self._unsent = self._write(self._unsent) or self._next_waiting()
-            os.read(self._owed_fds[0], 1)
+            os.read(self._owed_fds[0], 1)  # no message is pending any more
             self._has_waiting = Event()
 
     def _next_waiting(self) -> bytes:
         return self._waiting.pop(next(iter(self._waiting))) if self._waiting else b""
 
     async def _read_commands(self, obey: Callable[[Command], None]) -> None:
+        """Pass each command of the keeper to `obey`, and `Command.STOP` when the keeper is gone."""
         lines = LineBuffer(protocol.LINE_LIMIT)
         try:
             while data := await self._read():

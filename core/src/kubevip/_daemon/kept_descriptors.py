@@ -1,4 +1,4 @@
-"""Lets the keeper hold copies of some descriptors, so that a crash of this process is reported sooner.
+"""Lets the keeper (the parent process) hold copies of some descriptors, so that a crash is reported sooner.
 
 A process is reaped only after the kernel has released all files that no other process has open, and only then may the
 keeper report its death. Releasing a raw socket or an nf_tables socket takes tens of milliseconds. This process
@@ -45,11 +45,11 @@ class KeptDescriptors:
         self._fds[key] = fd
         self._send()
 
-        def let_go() -> None:
+        def release() -> None:
             if self._fds.pop(key, None) is not None:
                 self._send()
 
-        return let_go
+        return release
 
     def close(self) -> None:
         """Close this process's ends; the keeper continues holding its copies."""

@@ -63,13 +63,13 @@ class LogThread(logging.Handler):
         """Queue a record for the log's thread."""
         self.put(record, is_urgent=record.levelno >= logging.WARNING)
 
-    def put(self, piece: logging.LogRecord | str, *, is_urgent: bool) -> None:
+    def put(self, entry: logging.LogRecord | str, *, is_urgent: bool) -> None:
         """Write a record or text, soon or at once; drop it when the queue is full."""
         with self._changed:
             if len(self._waiting) >= self._max_waiting:
                 self._lost += 1
                 return
-            self._waiting.append(piece)
+            self._waiting.append(entry)
             self._is_urgent |= is_urgent or len(self._waiting) >= MANY_WAITING
             if self._is_urgent or len(self._waiting) == 1:
                 self._changed.notify_all()
@@ -82,13 +82,14 @@ class LogThread(logging.Handler):
             self._changed.wait_for(lambda: not self._waiting and not self._is_writing, CLOSE_SECONDS)
 
     def _write_all(self) -> None:
+        """The body of the log's thread: wait for entries, take all of them, and write them without holding the lock."""
         while True:
             with self._changed:
                 self._is_writing = False
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._waiting)
                 self._changed.wait_for(lambda: self._is_urgent, DEFER_SECONDS)
-                pieces = self._waiting
+                entries = self._waiting
                 self._waiting = []
                 lost = self._lost
                 self._lost = 0
@@ -96,16 +97,16 @@ class LogThread(logging.Handler):
                 self._is_writing = True
             if lost:
                 message = "%d lines were lost: nobody read them"
-                pieces.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, message, (lost,), None))
-            self._write("".join(map(self._text, pieces)).encode(errors="backslashreplace"))
+                entries.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, message, (lost,), None))
+            self._write("".join(map(self._text, entries)).encode(errors="backslashreplace"))
 
-    def _text(self, piece: logging.LogRecord | str) -> str:
-        if isinstance(piece, str):
-            return piece
+    def _text(self, entry: logging.LogRecord | str) -> str:
+        if isinstance(entry, str):
+            return entry
         try:
-            return f"{self.format(piece)}\n"
+            return f"{self.format(entry)}\n"
         except Exception:  # as every handler does: a message that cannot be written is a bug, and ends nothing
-            self.handleError(piece)
+            self.handleError(entry)
             return ""
 
     def _write(self, data: bytes) -> None:
@@ -202,6 +203,7 @@ def _stamp(record: logging.LogRecord) -> str:
 
 
 def _part(record: logging.LogRecord) -> str:
+    """Return the name of the component that logged a record, such as "raft"."""
     return record.name.removeprefix("kubevip.")
 
 

@@ -1,4 +1,12 @@
-"""Connects the parts of the core into one process, which starts, runs, and stops in two phases."""
+"""The daemon's main program: `kubevip run` calls `run`, which starts a node and runs it until it is asked to stop.
+
+The start loads the plugins and the configuration, finds this node's name, and starts the core (`wiring.py`) with the
+control socket and the background tasks. It reports readiness when each service (one configured plugin) was tried once.
+Commands such as stop and reload come from the keeper, the parent process that receives the signals.
+
+A stop has two phases. First the node transfers its groups of virtual IPs to other nodes, while it still serves them.
+Then it cancels all tasks, which withdraws the remaining addresses and closes the services.
+"""
 
 from __future__ import annotations
 
@@ -64,9 +72,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: SIGALRM ends a stop that takes longer than this. Even if a task hangs, the fence then silences the addresses, and the
-#: lock of the state directory is freed. The keeper's timeout is shorter, so this limit applies only if the keeper is
-#: gone or did not request the stop.
+#: SIGALRM ends a stop that takes longer than this. Even if a task hangs, the leases in the kernel then expire and
+#: silence the addresses, and the lock of the state directory is freed. The keeper's timeout is shorter, so this limit
+#: applies only if the keeper is gone or did not request the stop.
 HARD_STOP_SECONDS = 12
 
 #: After an upgrade the sources have this long to publish again, before this node's groups move away.
@@ -243,7 +251,7 @@ class _Node:
         )
 
     async def _report_unread_sources(self) -> None:
-        """Make this node the last choice while a source has not published: it may lack any listener."""
+        """Make elections prefer other nodes while a source has not published, because listeners may be missing here."""
         unread = self._core.sources.unread
         seen = None
         with move_on_after(UPGRADE_READ_SECONDS if self._is_upgraded else 0):

@@ -1,4 +1,9 @@
-"""Answers the requests that commands send to a running daemon, or passes them on to its services."""
+"""Answers the requests that commands such as `kubevip move` and `kubevip reload` send to a running daemon.
+
+The control socket passes each request to `Requests.answer`. A request that names a service (one configured plugin, such
+as the election "raft") is forwarded to that service. A group's holder is the node that answers for its virtual IPs, and
+announcers are the plugins that make those addresses reachable.
+"""
 
 from __future__ import annotations
 
@@ -121,6 +126,7 @@ class Requests:
         return {"node": store.node, "changes": changes, "groups": [asdict(it) async for it in in_turns(groups)]}
 
     async def _reload(self, *, wait: bool) -> str:
+        """Read the configuration again. With `wait`, return its warnings when it is in effect, or raise its errors."""
         if not wait:
             self._sources.read_again()
             return "reading the configuration again"
@@ -149,6 +155,7 @@ class Requests:
                 await sleep(POLL_SECONDS / 5)
 
     async def _move(self, group: str, to: str) -> str:
+        """Move a group to the node `to`, and wait until its addresses answer there."""
         found = next((it for it in self._store.snapshot().groups if it.name == group), None)
         if found is None:
             known = ", ".join(it.name for it in self._store.snapshot().groups) or "none"
@@ -212,6 +219,7 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
 
 
 def _read_local_addresses(names: set[str], group: str, store: StatusStore) -> dict[str, bool]:
+    """Return whether this node holds each of these virtual IPs; raise ControlError if one has failed."""
     vips = [vip for name in names if (vip := store.vips.get(name)) is not None]
     failed = next((vip for vip in vips if vip.health.level is Level.FAILED), None)
     if failed:
@@ -227,7 +235,9 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
             with suppress(KubevipError):  # this announcer cannot see other nodes
                 answer = await task.service.request(LOOK, {"group": group})
                 found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
-                seen |= {name: it and seen.get(name, True) for name, it in found.items() if isinstance(it, bool)}
+                for name, answers in found.items():
+                    if isinstance(answers, bool):
+                        seen[name] = answers and seen.get(name, True)  # all announcers have to agree
     return seen
 
 

@@ -1,4 +1,8 @@
-"""Monitors whether the state directory is writable, and saves the last good configuration in it."""
+"""Two background tasks of the daemon that look after its state directory.
+
+`watch_state_dir` makes elections prefer other nodes while the directory cannot be written, for example on a full disk.
+`keep_last_good` saves a copy of each configuration file that works, with which the node can restart after a bad edit.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ RETRY_SECONDS = 30.0
 
 
 async def watch_state_dir(directory: Path, reconciler: Reconciler) -> None:
-    """Make this node the last choice while it cannot write `directory`, until cancelled: it could not restart."""
+    """Make this node the last choice of elections while it cannot write `directory`, because it could not restart."""
     thread = CapacityLimiter(1)
     known = ""
     while True:
@@ -49,7 +53,8 @@ def why_unwritable(directory: Path) -> str:
     """
     try:
         space = os.statvfs(directory)
-        if not (space.f_bavail and (space.f_favail or not space.f_files) and os.access(directory, os.W_OK)):
+        has_inodes = space.f_favail or not space.f_files  # some file systems do not count inodes
+        if not (space.f_bavail and has_inodes and os.access(directory, os.W_OK)):
             with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
                 file.write(b"\0")
     except OSError as error:
@@ -58,7 +63,7 @@ def why_unwritable(directory: Path) -> str:
 
 
 async def keep_last_good(copy: LastGood, sources: Sources, reconciler: Reconciler) -> None:
-    """Save each file that is in effect, once no service has refused it; until cancelled."""
+    """Save each file that is in effect, when all plugins have started without refusing it; until cancelled."""
     saved = b""
     seen: Resolved | None = None
     while True:

@@ -1,6 +1,10 @@
-"""Writes the status as JSON, which the control socket returns and `kubevip status --json` prints.
+"""Builds the JSON status of a node, which the control socket returns and `kubevip status --json` prints.
 
-`kubevip.status` has the types of its rows. Every key is always there, and null where nothing is known.
+It combines the runtime's `Snapshot` with the status that each service (one configured plugin) reports about itself.
+Elections add their members. Announcers, the plugins that make addresses reachable, add their BGP peers and the state of
+the fence (the firewall rules that silence an address whose lease has expired).
+
+`kubevip.status` has the types of the rows. Every key is always there, and null where nothing is known.
 """
 
 from __future__ import annotations
@@ -49,7 +53,8 @@ def status_of(
     services = {key: {name: _redact_all(value) for name, value in it.items()} for key, it in services.items()}
     details = {key: read_row(ServiceDetail, it) for key, it in services.items()}
     announcers = [it for (kind, _), it in details.items() if kind == "announcer"]
-    unheard = {address for it in announcers for address in it.unheard}
+    unheard = {address for it in announcers for address in it.unheard}  # no node announces them on the network
+    # If any announcer works without its fence, the status shows that one.
     fenced = min((it for it in announcers if it.fence), key=lambda it: not it.unfenced, default=ServiceDetail())
     # Elections and peers keep the keys that their plugins add.
     elections = [_election(_service(it, services), snapshot) for it in snapshot.services if it.kind == "election"]
@@ -60,7 +65,9 @@ def status_of(
         for peer in rows.rows(detail, "peers")
     ]
     members = {name: read_row(ElectionRow, it).members for (kind, name), it in services.items() if kind == "election"}
+    # The elections in which this node is a witness: it votes, but holds no address.
     witnessed = {name for name, found in members.items() for it in found if it.name == snapshot.node and it.is_witness}
+    # For each election that knows it: the groups that no other node could take over.
     without_spare = {
         name: frozenset(it.groups_without_spare)
         for (kind, name), it in details.items()

@@ -1,4 +1,7 @@
-"""The one line that `systemctl status` shows: what this node holds, and what is wrong."""
+"""The one line that `systemctl status` shows: what this node holds, and what is wrong.
+
+The daemon updates the line in the background, and its parent process passes the line to systemd.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ def summarize(document: Mapping[str, object]) -> str:
     problems = problems_of(status)
     if problems:
         worst = min(problems, key=lambda it: not it.is_urgent)
-        line += f"; {'problem' if len(problems) == 1 else f'{len(problems)} problems, first'}: {worst.message}"
+        label = "problem" if len(problems) == 1 else f"{len(problems)} problems, first"
+        line += f"; {label}: {worst.message}"
     return printable(line if len(line) <= MAX_CHARACTERS else f"{line[: MAX_CHARACTERS - 3]}...")
 
 

@@ -1,7 +1,11 @@
-"""Upgrades without downtime: takes over from the previous version, and hands over to the next version.
+"""Coordinates `kubevip reload --upgrade`, which replaces the daemon with the installed version without downtime.
 
-If a new version cannot take over, it exits at once without cleanup. The keeper still runs the previous version: it
-silences the addresses, notifies the peers, and starts that version again.
+In the old version, `upgrade` collects a handover (the state to pass on) from each service (one configured plugin), and
+executes the new version in the same process (`handover.py`). In the new version, `finish_upgrade` waits until each
+service has opened with its handover, and the addresses are served again.
+
+If the new version cannot take over, it exits at once without cleanup. The keeper (the parent process) still runs the
+previous version: it silences the addresses, notifies the peers, and starts that version again.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ POLL_SECONDS = 0.05
 
 
 class Upgrades:
-    """Both ends of an upgrade.
+    """Hands over to the next version, and takes over from the previous version.
 
     :param stopping: is set when the node is asked to stop.
     :param pause: gives up the real-time scheduling of this process: the next version asks for it again.
@@ -52,7 +56,7 @@ class Upgrades:
     ) -> None:
         self._reconciler = reconciler
         self._store = context.store
-        self._handed_over = context.handed_over
+        self._handed_over = context.handed_over  # each service removes its entry when it has opened
         self._link = link
         self._stopping = stopping
         self._pause = pause
@@ -60,24 +64,23 @@ class Upgrades:
         self._is_upgrading = False
         before = self._handed_over.pop(CORE, None)
         self._previous_state: Mapping[str, Any] = {} if before is None else before.state
-        self._is_in_charge = before is None
+        self._is_in_charge = before is None  # false until an upgrade to this version is complete
         if self._previous_state.get("isDrained"):
             reconciler.drain()
 
     def describe_process(self) -> Mapping[str, object]:
-        """Return the progress for `kubevip reload --upgrade`; an upgrade keeps the incarnation, a crash does not."""
+        """Return the progress for `kubevip reload --upgrade`; the incarnation changes only after a crash."""
         return {"version": __version__, "incarnation": self._link.incarnation, "is_in_charge": self._is_in_charge}
 
     async def finish_upgrade(self) -> None:
         """Return when all services and addresses of the previous version are back; end the process if one fails."""
         if self._previous_state:
             served = frozenset[str](self._previous_state["served"])
-            while time.monotonic() < self._previous_state["until"] and (
-                self._handed_over or not served <= self._served()
-            ):
+            deadline = self._previous_state["until"]
+            while time.monotonic() < deadline and (self._handed_over or not served <= self._served()):
                 await self._watch_services()
             self._close_unwanted()
-            while self._handed_over:  # the alarm that the previous version has set ends this
+            while self._handed_over:  # if a service hangs, the previous version's alarm ends the process
                 await self._watch_services()
                 self._close_unwanted()
             signal.alarm(0)

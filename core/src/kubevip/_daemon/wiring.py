@@ -1,4 +1,9 @@
-"""Connects the sources, the reconciler and the observers, for the daemon and for `kubevip.testing.running_app`."""
+"""Assembles the core of a node, for the daemon and for `kubevip.testing.running_app`.
+
+Data flows in one direction. Sources (plugins that read configuration) publish snapshots, and `Sources` merges them. The
+`Reconciler` starts and stops tasks to match the result. Those tasks write their state to the `StatusStore`, and send
+events to the observers (plugins that receive events).
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class Core:
-    """The parts that turn the sources' snapshots into running addresses, listeners and agents.
+    """Owns the objects that turn the configuration into running addresses, listeners and plugin services.
 
     `base`, `validate_text`, `loaded` and `resolved` are parameters of `Sources`.
 
@@ -72,6 +77,7 @@ class Core:
             notify=self.observers.notify,
         )
 
+        # The reconciler needs the host, and the host needs the reconciler, so these two look it up when called.
         def marks(group: str) -> Sequence[str]:
             return self.reconciler.marks(group)
 
@@ -100,7 +106,7 @@ class Core:
                 await self.reconciler.run(self.sources.wanted)
 
     async def wait_until_applied(self) -> None:
-        """Return when the reconciler has started all units of the merged configuration."""
+        """Return when the reconciler has started all tasks of the merged configuration."""
         await self.reconciler.applied.wait_until(lambda applied: applied is self.sources.wanted.value)
 
     def prepare_status(

@@ -1,1 +1,1 @@
-"""Finds and checks plugins, and looks up their providers; has the two built-in providers."""
+"""Finds and checks plugins, and looks up the services that they provide. The core's own plugin is here, too."""

@@ -1,4 +1,7 @@
-"""Checks whether a service has an optional ability, quickly enough for each of thousands of addresses."""
+"""A fast `isinstance` for the optional protocols of plugins, such as `kubevip.abc.SupportsBatches`.
+
+The runtime asks this for each of thousands of addresses during a failover, where `isinstance` would be too slow.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ T = TypeVar("T")
 
 
 def supports(service: object, protocol: Callable[..., T]) -> TypeGuard[T]:
-    """Return `isinstance(service, protocol)`, for which Python 3.11 lists the protocol's members again each time."""
+    """Return whether `service` has all members of `protocol`. Unlike Python 3.11, this caches the list of members."""
     for name in _members(protocol):  # noqa: SIM110 -- a generator takes three times as long
         if getattr(service, name, None) is None:
             return False

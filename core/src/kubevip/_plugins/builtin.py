@@ -1,6 +1,8 @@
-"""The core's own plugin: the election "single" of a node that is alone, and the source "static".
+"""The core's own plugin, which is always loaded: the election "single" and the configuration source "static".
 
-The static source publishes one snapshot: for programs that embed kubevip, and for tests.
+"single" is for a node without peers, and always makes that node the leader. "static" publishes one fixed configuration,
+for programs that embed kubevip and for tests. Like any plugin, this module describes each service with a `Provider`,
+and yields the providers from its hooks.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class StaticSource:
         return self._desired, ()
 
 
-#: The tenure ends by itself this long after the process stopped running, and is renewed well before.
+#: The leadership expires this long after the process stopped running, and is renewed well before.
 LEASE_SECONDS = 2.0
 RENEW_SECONDS = 0.5
 

@@ -1,4 +1,7 @@
-"""Asks a plugin for this machine's interfaces and addresses."""
+"""Reads this machine's interfaces and addresses, through the plugin hook `kubevip_machine`.
+
+The core contains no code for a specific operating system, so a plugin does the reading (on Linux, by netlink).
+"""
 
 from __future__ import annotations
 

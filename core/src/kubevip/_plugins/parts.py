@@ -1,4 +1,7 @@
-"""Finds the commit of the installed kubevip, and its parts that belong to another release."""
+"""Examines the installation of kubevip, which consists of several Python distributions (the core and its plugins).
+
+`kubevip version` prints the commit. The daemon warns at its start if some distributions belong to another release.
+"""
 
 import json
 import subprocess

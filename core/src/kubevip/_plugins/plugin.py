@@ -1,4 +1,9 @@
-"""One plugin: its origin, and its loading with every check that needs no other plugin."""
+"""Loads one plugin, and checks everything about it that does not depend on other plugins.
+
+A plugin is a module that an entry point of the group `kubevip` names. Its pluggy hooks yield commands and providers. A
+provider describes one service, such as the election "raft", and how to open it. `registry.py` calls `load_plugin` for
+each plugin, and every fault becomes a `PluginError` that names the plugin.
+"""
 
 from __future__ import annotations
 
@@ -136,6 +141,7 @@ def _refuse_unmarked(origin: Origin, module: object) -> None:
 
 
 def _collect(origin: Origin, manager: pluggy.PluginManager, hook: str, wanted: type[DescriptorT]) -> list[DescriptorT]:
+    """Call one hook, and return its results; raise PluginError unless each is a `wanted` with a valid name."""
     caller: pluggy.HookCaller = getattr(manager.hook, hook)
     try:
         results = caller()
@@ -156,6 +162,7 @@ def _collect(origin: Origin, manager: pluggy.PluginManager, hook: str, wanted: t
 
 
 def _checked(origin: Origin, hook: str, provider: AnyProvider) -> AnyProvider:
+    """Return `provider`; raise PluginError if it cannot be opened, or its settings are no usable attrs classes."""
     if not callable(provider.open):
         raise origin.error(f"{hook}(): open of {provider.name!r} is {provider.open!r}, expected a function")
     for role, cls in (("config", provider.config), ("options", provider.options)):

@@ -1,4 +1,7 @@
-"""The plugins of a process: the loaded ones, the broken ones, and typed look-ups of their providers.
+"""The registry of a process's plugins: loads them, and looks up their providers and commands by name.
+
+A provider is one service that a plugin offers, such as the election "raft". If a provider is missing, the registry
+explains why, and which pip extra installs it.
 
 A plugin that cannot be imported or breaks the interface is set aside and listed. It is fatal only if `--plugins` names
 it, or a configuration names one of its providers. The same holds for a name that two plugins provide.
@@ -185,6 +188,7 @@ def installable() -> frozenset[str]:
 
 
 def _conflicts(plugins: Sequence[Plugin]) -> Iterable[tuple[tuple[str, str], PluginError]]:
+    """Yield the kind and name of each provider or command that two plugins offer, with an error."""
     first: dict[tuple[str, str], Origin] = {}
     for plugin in plugins:
         for kind, name in plugin.names:

@@ -31,7 +31,7 @@ def did_you_mean(word: str, known: Iterable[str]) -> str:
 
 
 class Guesses:
-    """Suggests names within a budget of time: of thousands of wrong names only the first get a hint."""
+    """Suggests names, with a limit on the total work. Of thousands of wrong names, only the first ones get a hint."""
 
     def __init__(self, comparisons: int = 20_000) -> None:
         self._left = comparisons  # some 10 us each

@@ -1,4 +1,7 @@
-"""One record of a node's history. Each field is a key of `kubevip history --json`."""
+"""One record of `kubevip history`, such as a failover or an operator's command. Each field is a key of `--json`.
+
+The holder of a group is the node that answers for the group's virtual IPs.
+"""
 
 from typing import NamedTuple
 

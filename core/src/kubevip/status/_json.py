@@ -1,4 +1,6 @@
-"""Turns JSON into the rows of the status, and back.
+"""Converts the JSON of `kubevip status --json` into typed rows (the named tuples of `_rows.py`), and back.
+
+A reader function is built once for each row type, from the annotations of its fields.
 
 Plugins and other versions write that JSON, so the reader never fails: it skips unknown keys, and a value that is
 missing or of the wrong type gets the field's default.
@@ -58,7 +60,9 @@ def _reader(kind: Any) -> _Reader:
     arguments = get_args(kind)
     if origin is UnionType:
         first, *others = [_reader(it) for it in arguments if it is not NoneType]
-        return (lambda value: first(value) or others[0](value)) if others else first
+        if not others:
+            return first
+        return lambda value: first(value) or others[0](value)
     if origin is tuple:
         read = _reader(arguments[0])
         return lambda value: tuple(it for it in map(read, value) if it is not None) if _is(value, list, tuple) else None
@@ -69,6 +73,7 @@ def _reader(kind: Any) -> _Reader:
 
 
 def _row_reader(row_type: Any) -> _Reader:
+    """Return the reader for a row type. A field without a default gets the empty value of its type."""
     defaults = row_type._field_defaults
     fields = [
         (name.removesuffix("_"), _reader(kind), defaults[name] if name in defaults else kind())
@@ -88,6 +93,7 @@ def _read_values(mapping: Mapping[object, object], read: _Reader) -> dict[str, o
 
 
 def _is(value: object, *types: type) -> bool:
+    """Return `isinstance(value, types)`, without making type checkers narrow the value to unknown item types."""
     return isinstance(value, types)
 
 

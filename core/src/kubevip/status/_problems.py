@@ -1,4 +1,9 @@
-"""Derives the problems of a node from its status, as data: kind, objects, consequence and remedy."""
+"""Derives the problems of a node from its status, each with its kind, objects, consequence and remedy.
+
+`kubevip status`, `kubevip doctor`, the status page and the probes all call `problems_of`, so they agree on what is
+wrong. Each `_of_...` function examines one table of the status. A service is one configured plugin, and an agent is a
+plugin's background task. The holder of a virtual IP is the node that answers for it.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +86,7 @@ def _of_elections(status: Status) -> Iterator[ProblemDetail]:
 
 
 def _waiting(election: ElectionRow) -> ProblemDetail:
+    """Return the problem of an election that waits, for a quorum or for something else such as its server."""
     kind = ProblemKind.ELECTION_WAITS
     message = str(election.waiting)
     if not message.startswith("waiting "):  # some elections name only what they wait for
@@ -126,6 +132,7 @@ def _of_services(status: Status) -> Iterator[ProblemDetail]:
 
 
 def _of_service(service: ServiceRow, *, is_needed: bool) -> Iterator[ProblemDetail]:
+    """Yield the problems of one service. If it `is_needed`, the node is not ready while the service does not run."""
     names = (service.name,)
     what = f"{service.kind} {service.name}"
     detail = read_row(ServiceDetail, service.detail)
@@ -142,10 +149,12 @@ def _of_service(service: ServiceRow, *, is_needed: bool) -> Iterator[ProblemDeta
 
 
 def _of_vips(status: Status) -> Iterator[ProblemDetail]:
+    """Yield the problems of the virtual IPs. Addresses with the same health share one problem."""
     shared = {it.name for it in status.groups if it.has_many_holders}  # a node knows nothing of their other holders
     by_health: defaultdict[tuple[str, str, bool], list[str]] = defaultdict(list)
     for it in status.vips:
-        by_health[it.health.level, it.health.reason, it.group in shared and it.health.level == "failed"].append(it.name)
+        is_unserved = it.group in shared and it.health.level == "failed"
+        by_health[it.health.level, it.health.reason, is_unserved].append(it.name)
     for (level, reason, is_unserved), names in by_health.items():
         which = _name_some(names, "vip")
         if is_unserved:  # one of many holders may keep the address

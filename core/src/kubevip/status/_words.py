@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
-#: The caveat for an election whose provider is not `is_exclusive`.
+#: The caveat for an election that cannot rule out split brain (`Provider.is_exclusive`).
 NOT_EXCLUSIVE = "not exclusive: a partition can leave two holders. The safe way is raft, for a pair with a witness"
 
 

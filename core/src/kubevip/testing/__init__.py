@@ -1,7 +1,7 @@
-"""For the tests of plugins: hosts, fakes that record their calls, virtual time, and conformance checks.
+"""The test kit for authors of plugins: fakes that record their calls, virtual time, and conformance checks.
 
-Nothing here needs pytest or trio: the daemon runs on asyncio, so checks on asyncio suffice. The `check_...` functions
-raise AssertionError with the duty of `kubevip.abc` that is broken.
+Each `check_...` function runs a plugin's service as the core would, and raises an AssertionError that names the broken
+duty of `kubevip.abc`. Nothing here needs pytest or trio: the daemon runs on asyncio, so checks on asyncio suffice.
 """
 
 from kubevip.testing._checks.agents import check_agent, check_observer

@@ -1,4 +1,7 @@
-"""Formats the failure of a conformance check: the duty that was violated, then what was observed."""
+"""Raises the failures of the conformance checks for plugins.
+
+A duty is one rule that `kubevip.abc` lays down for a plugin. A failure names the duty, and then what was observed.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ if TYPE_CHECKING:
 SLACK_SECONDS = 0.5
 
 
-def require(kept: bool, duty: str, seen: str) -> None:
-    """Raise unless `duty` is kept; `seen` is the observation.
+def require(is_met: bool, duty: str, seen: str) -> None:
+    """Raise unless `duty` is met; `seen` is the observation.
 
     :raises AssertionError: "duty: seen"; also under `python -O`.
     """
-    if not kept:
+    if not is_met:
         raise AssertionError(f"{duty}: {seen}")
 
 

@@ -1,4 +1,8 @@
-"""Fakes that a test controls: a host, tenures, and services that record their calls."""
+"""Fakes for the tests of plugins and of the core. The test controls them, and they record their calls.
+
+There is a fake for the `Host` (the process as a plugin sees it), for an election, for an announcer (which makes a
+virtual IP reachable), for a proxy, and for a tenure (the period in which this node holds a group).
+"""
 
 from __future__ import annotations
 
@@ -163,7 +167,7 @@ class FakeProxy:
 
 
 class FakeStandbyProxy(FakeProxy):
-    """Records "ready NAME" and "unready NAME" as well, and "relay NAME"; listens at once, or raises `deafness`."""
+    """Also records "ready NAME", "unready NAME" and "relay NAME". Its `listen` raises the error `deafness` if set."""
 
     def __init__(self, record: Callable[[str], None], *, enter_seconds: float = 0.0) -> None:
         super().__init__(record, enter_seconds=enter_seconds)

@@ -1,4 +1,9 @@
-"""Halts a coroutine between two of its steps, as a frozen process is halted, while other tasks continue."""
+"""Freezes one coroutine while all other tasks continue, to simulate a frozen process within a single test process.
+
+The conformance check of elections uses it to freeze the leader. `Freezer.run` drives the coroutine by hand, like
+`yield from`, and counts its steps. It can therefore stop the coroutine right after it has reported a renewal of its
+lease, or right before the next report.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,8 @@ class Freezer:
     def __init__(self) -> None:
         self._steps = 0  # since the last report
         self._steps_between_reports = 0
-        self._halt_at = 0
-        self._released: Event | None = None
+        self._halt_at = 0  # the number of steps after a report at which to halt
+        self._released: Event | None = None  # set when the halt is over
 
     def note_report(self) -> None:
         """Note that the coroutine has reported."""
@@ -62,7 +67,7 @@ class Freezer:
 
 
 async def _wait(released: Event) -> BaseException | None:
-    """Wait for the release. A timeout of asyncio passes every shield: return it, for the coroutine to get later."""
+    """Wait until the halt is over. Return a cancellation by asyncio, which ignores shields, for later delivery."""
     try:
         with CancelScope(shield=True):
             await released.wait()

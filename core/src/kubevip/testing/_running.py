@@ -1,4 +1,8 @@
-"""Runs the core in a test with given providers and configuration, without files, signals or a keeper."""
+"""Runs a whole node inside a test, without configuration files, signals or a parent process.
+
+The test passes the desired state and the providers (the services of plugins, real or fake) to `running_app`. It can
+then change the desired state, and wait for the node's status.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +52,8 @@ class _Nothing:
 
 @frozen(eq=False)
 class _TestSource:
+    """The configuration source that publishes each desired state that the test sets."""
+
     desired: Latest[Desired]
 
     async def run(self, feed: Feed) -> None:
@@ -59,7 +65,7 @@ class _TestSource:
 
 @frozen(kw_only=True, eq=False)
 class RunningApp:
-    """A node that runs."""
+    """The test's handle on the running node."""
 
     _desired: Latest[Desired] = field(alias="desired")
     _board: StatusStore = field(alias="board")

@@ -1,1 +1,1 @@
-"""The keeper writes its log, and reports to the service manager."""
+"""The output of the keeper (the daemon's parent process): its log, and its reports to systemd."""

@@ -1,4 +1,8 @@
-"""The keeper's log, in the form of the control process's own, without the module logging and its megabytes."""
+"""The log of the keeper, the small parent process that restarts the daemon after a crash.
+
+The lines have the same format as the daemon's own. The keeper does not use the module `logging`, which would cost
+megabytes of memory. Writing never blocks, because the keeper must clean up after a crash even if nobody reads its log.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +85,7 @@ class Outlet:
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
-        self._rest = b""
+        self._rest = b""  # the unwritten end of the last line
         try:
             mode = os.fstat(fd).st_mode
         except OSError:  # closed: each write will say so
@@ -96,7 +100,7 @@ class Outlet:
                 pass
 
     def write(self, line: bytes) -> bool:
-        """Write a line, the end of it perhaps before the next one; return False if there was no room for any of it."""
+        """Write a line; return False if none of it fitted. A partly written line is finished by the next call."""
         self._rest = self._rest[self._send(self._rest) :] if self._rest else b""
         if self._rest:
             return False
@@ -108,7 +112,7 @@ class Outlet:
         """Return the number of bytes written; all of them where the reader is gone for good."""
         try:
             if self._is_socket:
-                import _socket  # the half of the module socket that costs nothing
+                import _socket  # the C part of the module socket, which needs less memory
 
                 peer = _socket.socket(fileno=self._fd)
                 try:
@@ -130,7 +134,7 @@ class Outlet:
 
 
 def time_stamp(milliseconds: int) -> str:
-    """Write a moment as a line of the log begins with it; it is counted from 1970."""
+    """Format milliseconds since 1970 as the time stamp of a log line."""
     seconds, rest = divmod(milliseconds, 1000)
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(seconds))}.{rest:03d}Z"
 

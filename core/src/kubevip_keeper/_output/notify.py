@@ -1,4 +1,7 @@
-"""Reports the daemon's state to the service manager: sd_notify(3), without its library."""
+"""Reports the daemon's state to the service manager: sd_notify(3), without its library.
+
+The keeper (the daemon's parent process) sends these reports, because systemd knows it as the main process.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ class Notify:
         """Send the assignments, `READY="1"` and so on; a value is one line. Never blocks, never raises."""
         if self._address is None:
             return
-        import socket  # a megabyte that only a supervised keeper pays
+        import socket  # imported late, because it costs a megabyte and only systemd needs it
 
         name = "\0" + self._address[1:] if self._address[0] == "@" else self._address
         text = "\n".join(f"{key}={' '.join(value.split())}" for key, value in fields.items())

@@ -1,4 +1,4 @@
-"""Replaces a file so that a reader, or a start after a power cut, finds the old content or the new one whole."""
+"""Replaces a file atomically: a reader, or a start after a power cut, finds either the old or the new content."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ def save_file(path: str | os.PathLike[str], content: bytes, *, sync: bool = True
                 os.fsync(file.fileno())
         os.rename(new, path)
         if sync:
-            folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+            directory = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
             try:
-                os.fsync(folder)
+                os.fsync(directory)
             finally:
-                os.close(folder)
+                os.close(directory)
     except OSError as error:
         error.filename = error.filename or path
         raise
 
 
 def _create(path: str) -> int:
-    """Open a file that is new, and refuse a link. A leftover is removed: another user may own it, or have it open."""
+    """Create a file for writing, and refuse a symbolic link. Remove a leftover, which another user may have open."""
     if os.path.islink(path):
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
     if os.path.exists(path):

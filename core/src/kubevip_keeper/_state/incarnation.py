@@ -1,4 +1,8 @@
-"""The number of a start of the control process. It never repeats for a state directory, even after a crash."""
+"""Counts the starts of the daemon in a file of the state directory. The number of a start is its "incarnation".
+
+The daemon's parent process takes the next number before each start. The number never repeats, even after a crash, so
+other nodes can tell a restarted daemon from the one that ran before it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The lock of a state directory: one keeper, or its orphaned control process, at a time."""
+"""The lock file that lets only one daemon use a state directory at a time.
+
+The keeper (the daemon's parent process) takes the lock with flock(2), and the daemon inherits the descriptor. The lock
+is therefore held until both have ended, even if the keeper is killed.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class Lock:
 
     @classmethod
     def inherited(cls, fd: int) -> Lock:
-        """Return the lock that this process has taken already, as another version."""
+        """Return the lock that this process took before an upgrade replaced its program."""
         lock = cls.__new__(cls)
         lock.fd = fd
         os.set_inheritable(fd, False)

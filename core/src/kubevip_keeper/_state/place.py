@@ -1,7 +1,7 @@
-"""Which instance this is and where its state lives: known before any configuration is read.
+"""Finds the name and the state directory of a daemon, from `--instance`, `--state-dir` and the environment.
 
-The rules for `--instance` and `--state-dir` are here once, for the keeper and for every command of the daemon's
-clients.
+Several daemons can run on one machine, and each is an "instance" with its own name and directory. The daemon, its
+parent process and commands such as `kubevip status` all use these rules, before any configuration is read.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Finds the certificates that a configuration uses, and reports those that expire or do not fit their use.
 
+`kubevip check` prints these problems, and the daemon polls for them. The certificate files are found by the types of
+the configuration keys (`_contract/roles.py`), so this works for every plugin.
+
 A file that is missing or damaged is skipped, because the plugin that loads it reports that.
 """
 
@@ -55,13 +58,14 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
     found: dict[tuple[str, str], tuple[CertificateRow, Place]] = {}
     for section, places in list_sections(resolved):
         for row, place in _examine_section(section, places, now):
-            first = found.get((row.file, row.use))
-            if first is None or (row.problem and not first[0].problem):
+            known_row, _ = found.setdefault((row.file, row.use), (row, place))
+            if row.problem and not known_row.problem:
                 found[row.file, row.use] = row, place
     return dict(found.values())
 
 
 def _examine_section(section: object, places: Places, now: float) -> Iterator[tuple[CertificateRow, Place]]:
+    """Yield the state and the place of each certificate file that one section of the configuration names."""
     read = [(source, path, chain) for source, path in _find_sources(section) if (chain := _read(source))]
     names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
     hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
@@ -76,6 +80,7 @@ def _examine_section(section: object, places: Places, now: float) -> Iterator[tu
 
 
 def _find_sources(section: object) -> Iterator[tuple[CertificateSource, Path]]:
+    """Yield each certificate file of a section, with the path of its key."""
     for role, file, path in find_marked(section):
         if role in _USES:
             is_directory = role is Role.SERVER_CERTIFICATE and os.path.isdir(file)
@@ -98,12 +103,13 @@ def _read(source: CertificateSource) -> Sequence[Certificate]:
 
 @lru_cache(maxsize=8192)
 def _read_file(file: str, version: object) -> Sequence[Certificate]:
+    """Return the certificates of a file. `version` is only part of the cache key, so a changed file is read again."""
     with open(file, "rb") as opened:
         return read_certificates(opened.read(MAX_FILE_BYTES).decode(errors="replace"))
 
 
 def find_expiring(certificates: Sequence[Certificate], use: str) -> Certificate:
-    """Return the certificate whose end makes the file useless: the first one of a chain, the last one of some CAs."""
+    """Return the certificate whose expiry makes the file useless: the earliest of a chain, or the latest of CAs."""
     by_end = sorted(certificates, key=lambda it: it.not_after)
     return by_end[-1] if use == "ca" else by_end[0]
 

@@ -1,4 +1,7 @@
-"""Lists the files that a configuration names, so that `kubevip check` can tell whether the daemon may use them."""
+"""Lists the files that a configuration names, so that `kubevip check` can tell whether the daemon may use them.
+
+A file is any value whose field in a plugin's configuration class has the type `Path`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Lists the structured sections of a configuration, each with its place in the file."""
+"""Lists all blocks of plugin settings in a configuration, each with its place in the file.
+
+The reviews in this package search these sections for file names, certificates and references to other objects.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ if TYPE_CHECKING:
 
 
 def list_sections(resolved: Resolved) -> Iterator[tuple[object, Places]]:
-    """Yield the sections of the instances in use, and those of the items. Parts are left out: they have no file."""
+    """Yield the settings of each plugin in use, and of each group, virtual IP and load balancer.
+
+    The items in `Resolved.parts` are left out, because they come from Kubernetes and have no file.
+    """
     for instance in resolved.instances:
         yield instance.config, instance.places
     for group in resolved.groups:

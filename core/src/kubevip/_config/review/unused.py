@@ -1,6 +1,8 @@
 """Warns of settings that have no effect: a section that nothing uses, and a reference that matches nothing.
 
-Another source may add addresses and groups at any time, so a file with such a source gets fewer warnings.
+`kubevip check` and a reload print these warnings. A section configures an instance of a plugin, such as an election, an
+announcer (which makes addresses reachable) or a proxy. If the file names another source of configuration, such as
+Kubernetes, that source may add addresses and groups at any time, so the file gets fewer warnings.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ def find_unused(desired: Desired, resolved: Resolved) -> Iterator[Problem]:
     """Yield a warning for each setting of the file `desired` that has no effect in `resolved`."""
     sources = resolved.of_kind(Kind.SOURCE)[1:]  # the first one is the file itself
     yield from _find_unused_groups(desired, resolved, sources)
+    # For each kind of reference: the valid names, if all of them are known.
     known: dict[Role, Collection[str]] = {}
     members = _list_members(resolved)
     if members:
@@ -53,6 +56,7 @@ def find_unused(desired: Desired, resolved: Resolved) -> Iterator[Problem]:
 
 
 def _find_unused_instances(desired: Desired, resolved: Resolved) -> Iterator[Problem]:
+    """Yield a warning for each configured election, announcer or proxy that no item uses."""
     used = {(Kind.ELECTION, it.election) for it in resolved.groups}
     used |= {(Kind.ANNOUNCER, name) for it in resolved.vips for name in it.announcers}
     used |= {(Kind.PROXY, it.proxy) for it in resolved.load_balancers}
@@ -62,9 +66,10 @@ def _find_unused_instances(desired: Desired, resolved: Resolved) -> Iterator[Pro
 
 
 def _find_unused_groups(desired: Desired, resolved: Resolved, sources: Sequence[ResolvedInstance]) -> Iterator[Problem]:
+    """Yield a warning for each configured group that has no virtual IP, and will get none from a source."""
     used = {it.name for it in resolved.groups}
     for source in sources:
-        if source.provider.foresee is None:  # it may use any group
+        if source.provider.foresee is None:  # the source cannot predict its items, so it may use any group
             return
         predicted: Desired = source.provider.foresee(source.config)
         used |= {it.group for it in predicted.vips} | {it.group for it in predicted.agents if it.group}

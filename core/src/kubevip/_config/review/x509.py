@@ -49,11 +49,12 @@ def read_certificates(pem: str) -> list[Certificate]:
 
 
 def _parse(der: bytes) -> Certificate:
-    signed = _contents(_contents(der)[0])[0]
-    fields = [it for it in _elements(signed) if it[0] != _VERSION]
-    _, _, issuer, validity, subject, _, *optional = fields
-    not_before, not_after = (_parse_time(*it) for it in _elements(validity[1]))
-    extensions: dict[bytes, bytes] = {}  # the value of each of those that are read here is one sequence
+    """Parse one certificate in DER, where each element is a tag, a length and a content."""
+    signed = _contents(_contents(der)[0])[0]  # Certificate.tbsCertificate
+    fields = [(tag, content) for tag, content in _elements(signed) if tag != _VERSION]
+    _serial, _algorithm, issuer, (_, validity), subject, _public_key, *optional = fields
+    not_before, not_after = (_parse_time(tag, content) for tag, content in _elements(validity))
+    extensions: dict[bytes, bytes] = {}  # by identifier; the content of the one sequence that is its value
     for content in (content for tag, content in optional if tag == _EXTENSIONS):
         for extension in _contents(_contents(content)[0]):
             identifier, *_, value = _contents(extension)
@@ -72,6 +73,7 @@ def _parse(der: bytes) -> Certificate:
 
 
 def _parse_time(tag: int, content: bytes) -> float:
+    """Return a UTCTime, whose year has two digits, or a GeneralizedTime, as seconds since 1970."""
     text = content.decode()
     if tag == _UTC_TIME:
         text = ("19" if text >= "50" else "20") + text

@@ -1,6 +1,10 @@
-"""The converter that structures plain values into configuration classes: cattrs with strict hooks.
+"""Builds the converter that turns plain YAML values into the configuration classes of plugins.
 
-A hook takes a value and the expected type. Types are annotated as Any, because they are type forms.
+It is a cattrs converter (cattrs calls this "structuring") with strict hooks: unknown keys are errors, and no value is
+coerced. `structure.py` uses the converter, and turns its errors into messages for the user.
+
+A hook takes a value and the expected type. Each `_..._hook` function below makes the hook for one kind of type. Types
+are annotated as Any, because Python has no annotation for a type expression.
 """
 
 from __future__ import annotations
@@ -92,6 +96,7 @@ def _describe_shape(value: object) -> str:
 
 
 def _list_hook(wanted: Any, converter: Converter) -> _Hook:
+    """Structure `tuple[X, ...]`. For a single value instead of a list, the error proposes the list to write."""
     inner = cols.homogenous_tuple_structure_factory(wanted, converter)
 
     def hook(value: Any, expected: Any) -> Any:
@@ -113,6 +118,8 @@ def _is_valid(value: object, expected: Any, hook: _Hook) -> bool:
 
 
 def _command_hook(wanted: Any, converter: Converter) -> _Hook:
+    """Structure a command line, which must be a list. For a string, the error proposes the equivalent list."""
+
     def hook(value: object, expected: Any) -> Any:
         if isinstance(value, str):
             raise Unexpected("a list", value, hints.propose_list(hints.split_command(value)))

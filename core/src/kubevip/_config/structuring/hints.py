@@ -1,4 +1,8 @@
-"""Proposes a fix for a wrong key or value. People paste a proposal, so it has to be valid and mean what they meant."""
+"""Proposes a fix for a wrong key or value in the configuration, for error messages.
+
+Besides typos, it knows the keywords of keepalived and HAProxy. People paste a proposal, so it has to be valid and mean
+what they meant.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ _SYNONYMS = {
     for word in words.split()
 }
 
-#: Such words whose meaning has no key at the place where people write them.
+#: Words of keepalived and HAProxy that have no equivalent key in the same section, each with advice.
 _ADVICE = {
     word: advice
     for advice, words in {
@@ -65,7 +69,7 @@ _ADVICE = {
 
 _TO_OPTIONS = "; options of the proxy belong in a section named like it, such as `http: {tls: ...}` or `tcp: {...}`"
 
-#: The same for the type of a load balancer.
+#: Advice for the load balancer types that people expect, but that do not exist.
 TYPE_ADVICE: Mapping[str, str] = dict.fromkeys(
     ("https", "ssl", "tls"),
     "; to terminate TLS, write `type: http` and `http: {tls: {certificates: [{certFile: FILE}]}}`; "

@@ -1,4 +1,9 @@
-"""Finds the values of a configuration whose types have a `Role`."""
+"""Finds the secrets, file names, certificates and references in the settings of any plugin.
+
+A plugin marks such a field of its configuration class with an annotated type, such as `Secret` or `CaFile`. The
+annotation is a `Role` (`_contract/roles.py`). The functions here walk nested classes, lists, mappings and unions. A
+"form" is a type expression, such as `tuple[CaFile, ...] | None`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ class Marked(NamedTuple):
 
 @cache
 def roles_in(form: Any, within: tuple[type, ...] = ()) -> frozenset[Role]:  # Any: a type form
-    """Return the roles of a type and of all types within it; `within` are the classes that contain it."""
+    """Return the roles of a type and of all types within it. `within` has the enclosing classes, to end recursion."""
     if isinstance(form, Role):
         return frozenset((form,))
     if form is pathlib.Path:

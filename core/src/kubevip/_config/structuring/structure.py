@@ -1,4 +1,7 @@
-"""Structures a provider's section into its configuration class, and reports all its problems.
+"""Converts a plugin's section of the configuration into its configuration class, and reports all problems.
+
+cattrs does the conversion, and calls it "structuring". It raises a tree of exceptions. Most of this module turns that
+tree into messages that name the file, the line and the key, and that never repeat a secret.
 
 Keys are camelCase, so that a problem shows the path as the user wrote it. A configuration class may use str, int,
 float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their networks, enums, Literal, tuple[X, ...],
@@ -52,8 +55,10 @@ def structure(section: Section, cls: type[T]) -> T:
     try:
         return _converter().structure(section.data, cls)
     except (BaseValidationError, ValueError) as error:  # a group holds the errors of the class's own checks
-        found = (_at_its_key(section.data, path, message) for path, message in _walk(error, (), section.data, cls))
-        problems = [section.places.problem(message, *path) for path, message in found]
+        problems: list[Problem] = []
+        for path, message in _walk(error, (), section.data, cls):
+            key_path, key_message = _at_its_key(section.data, path, message)
+            problems.append(section.places.problem(key_message, *key_path))
         raise ConfigError(in_file_order(problems)) from None
 
 
@@ -61,12 +66,12 @@ def in_file_order(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by file and line, each once; files and equal lines keep the order in which they came."""
     once = list(dict.fromkeys(problems))
     files = {problem.place.file: None for problem in once}
-    rank = {file: position for position, file in enumerate(files)}
-    return sorted(once, key=lambda problem: (rank[problem.place.file], problem.place.line))
+    file_order = {file: position for position, file in enumerate(files)}
+    return sorted(once, key=lambda problem: (file_order[problem.place.file], problem.place.line))
 
 
 def _walk(error: BaseException, path: Path, data: object, form: Any) -> Iterator[tuple[Path, str]]:  # Any: a type form
-    """Yield each leaf of a group of validation errors with the path that its notes spell.
+    """Yield the path and the message of each single error in a tree of cattrs errors.
 
     :param data: the value at `path`.
     :param form: the type of the innermost field on `path`, which says whether the value may contain a secret.
@@ -80,8 +85,8 @@ def _walk(error: BaseException, path: Path, data: object, form: Any) -> Iterator
             step, inner_form = _step(inner, error.cl, form, data)
             value = _value_at(data, step)
             # In a mapping of secrets, a key without a value may be "NAME=secret", or the end of `{NAME: sec,ret}`.
-            is_pasted = has_secret and value is None and isinstance(error, IterableValidationError)
-            yield from _walk(inner, path if is_pasted else path + step, value, inner_form)
+            may_leak_secret = has_secret and value is None and isinstance(error, IterableValidationError)
+            yield from _walk(inner, path if may_leak_secret else path + step, value, inner_form)
     elif isinstance(error, ForbiddenExtraKeysError):
         yield from _explain_unknown_keys(error, path, cast("Mapping[object, object]", data))
     elif isinstance(error, KeyError):  # cattrs' generated functions raise it for a missing key
@@ -97,6 +102,7 @@ def _walk(error: BaseException, path: Path, data: object, form: Any) -> Iterator
 def _explain_unknown_keys(
     error: ForbiddenExtraKeysError, path: Path, given: Mapping[object, object]
 ) -> Iterator[tuple[Path, str]]:
+    """Yield the path and a helpful message for each unknown key of the mapping `given`."""
     known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
     has_secret = any(Role.SECRET in roles_in(field.type) for field in attrs.fields(error.cl))
     for key in sorted(map(str, error.extra_fields)):

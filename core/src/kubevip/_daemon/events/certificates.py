@@ -1,4 +1,7 @@
-"""Examines the certificates of the running configuration from time to time, for the status and the log."""
+"""Examines the certificates of the running configuration from time to time, for the status and the log.
+
+A certificate can expire or be replaced while the daemon runs, so the check at the start is not enough.
+"""
 
 from __future__ import annotations
 

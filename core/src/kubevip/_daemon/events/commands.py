@@ -1,4 +1,8 @@
-"""Logs each command that changes something, with the user who gave it, and passes it to the observers."""
+"""The audit log: logs each command that changes something, such as `kubevip move`, with the user who gave it.
+
+Each such command is also sent as an event to the observers (the plugins that receive events), one of which keeps the
+records of `kubevip history`.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ MAX_LENGTH = 300
 
 @frozen
 class CommandLog:
-    """Wraps the function that carries out requests."""
+    """Wraps `carry_out`, the function that answers requests of the control socket, and logs the requests."""
 
     carry_out: Callable[[Request], Awaitable[object]]
     observers: Observers

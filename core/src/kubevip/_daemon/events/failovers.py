@@ -1,4 +1,7 @@
-"""Logs each change of a holder with its cause and its outage, and passes it to the observers.
+"""Logs each failover with its cause and its outage: "group web moved from n1 to n3, because n1 is silent".
+
+A failover is a change of a group's holder, the node that answers for the group's virtual IPs. The runtime reports the
+single steps to `FailoverLog.notify`. Each log line is also sent to the observers (plugins that receive events).
 
 Groups that move together share one line. The new holder writes the line when its addresses are up, because only then
 does it know the length of the outage. The new holder logs an unplanned failover as a warning; the other nodes log it at
@@ -58,7 +61,7 @@ class Failover(NamedTuple):
 
 @define(kw_only=True, eq=False)
 class _Batch:
-    """The groups of one failover; `outage_ms` has the parts of the longest outage of their addresses."""
+    """The groups of one failover; `outage_ms` has the phases of the longest outage of their addresses."""
 
     time: float
     groups: dict[str, None]
@@ -66,7 +69,7 @@ class _Batch:
 
 
 class FailoverLog:
-    """Follows the holder of each group, and logs while `run` runs; `notify` is that of the observers."""
+    """Tracks the holder of each group, and logs the changes while `run` runs. `notify` sends an event."""
 
     def __init__(self, node: str, notify: Callable[..., None]) -> None:
         self._node = node
@@ -103,7 +106,7 @@ class FailoverLog:
         previous = self._holders.get(group)
         self._holders[group] = holder
         own_fault = self._own_faults.pop(group, "")
-        if holder != self._node and previous in (None, holder):
+        if holder != self._node and previous in (None, holder):  # this node has seen no change
             return
         if cause is None and previous == holder:  # `UnheldGroupsLog` says all that is known
             return
@@ -123,7 +126,7 @@ class FailoverLog:
         self._changed.set()
 
     def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
-        """Note that an address of `group` is up on this node, after an outage with these parts."""
+        """Note that an address of `group` is up on this node, after an outage whose phases took these times."""
         batch = self._taken.get(group)
         if batch is not None:
             batch.outage_ms = max(batch.outage_ms, outage_ms, key=sum)
@@ -145,6 +148,7 @@ class FailoverLog:
             self._write()
 
     def _write(self) -> None:
+        """Log all collected failovers, and send an event for each."""
         for failover, batch in self._batches.items():
             groups = tuple(batch.groups)
             message = describe(failover, groups, batch.outage_ms)
@@ -168,7 +172,7 @@ class FailoverLog:
 
 
 def _restate(cause: Cause, previous: str | None, *, withdraws: bool) -> Cause:
-    """Return a cause without its times, and corrected by what the election cannot know."""
+    """Return the cause without its times, so that groups share a line. Add what the election cannot know."""
     if previous is not None and withdraws and cause.kind in ("stopped", "first"):  # a failed check ends the candidacy
         return Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
     if previous is not None and cause.kind == "first":

@@ -1,4 +1,8 @@
-"""Notifies the observers when a member of an election is added or removed, stops responding, or is back."""
+"""Records changes of the cluster's members: a member is added or removed, stops responding, or responds again.
+
+Elections send no such events, so this module polls their status. It sends each change to the observers (the plugins
+that receive events), one of which keeps the records of `kubevip history`.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ class MemberChanges:
             before = self._is_heard.setdefault(name, None)
             if before is None:
                 self._is_heard[name] = is_heard or None
-            elif before != is_heard == self._last_poll[name]:
+            elif is_heard != before and is_heard == self._last_poll[name]:  # two polls agree on the change
                 self._is_heard[name] = is_heard
                 yield name, "responds again" if is_heard else "stopped responding"
         self._last_poll = responding

@@ -1,4 +1,8 @@
-"""Runs the observers that log how groups and addresses move between nodes."""
+"""Starts and stops the three loggers that report how groups of virtual IPs move between nodes.
+
+The runtime sends its events to all three, through `Observers.move_observers`. They log each failover, each group that
+no node holds, and a summary when many addresses move at once.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,8 @@ async def logging_moves(store: StatusStore, observers: Observers) -> AsyncGenera
     summary = Summary()
     observers.move_observers = (failovers, unheld_groups, summary)
 
-    # The summary outlives a cancellation, because a stopping node still silences its addresses. The failover log must
-    # end at once instead: it writes its last event while the observer that keeps the history is still open.
+    # The summary outlives a cancellation, because a stopping node still gives up its addresses. The failover log must
+    # end at once instead, so that it writes its last event while the plugin that keeps the history is still open.
     summary_scope = CancelScope(shield=True)
 
     async def summarize() -> None:

@@ -1,4 +1,8 @@
-"""Summarizes a failover in two log lines, even if its groups and addresses moved in many batches."""
+"""Summarizes a failover in two log lines, even if its groups and addresses moved in many batches.
+
+With many virtual IPs, a line for each would flood the log. The runtime therefore reports each group and each batch
+here, and the lines say which groups this node took or gave up, and how long their addresses needed.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ class Summary:
     """Collects the groups and addresses that this node took or gave away, and logs them while `run` runs."""
 
     def __init__(self) -> None:
-        self._is_taking = True
+        self._is_taking = True  # whether the addresses come to this node, or leave it
         self._groups: list[str] = []
         self._addresses = 0
         self._began = math.inf
@@ -68,6 +72,7 @@ class Summary:
         self._began = math.inf
 
     def _continue_failover(self, is_taking: bool) -> None:
+        """Note that the failover goes on. If its direction has changed, first log what was collected."""
         if is_taking != self._is_taking:  # the log keeps the order
             self._write()
             self._is_taking = is_taking

@@ -1,4 +1,4 @@
-"""Logs when a group has no holder, why, and when it has a holder again.
+"""Logs when a group of virtual IPs has no holder (no node answers for it), why, and when it has a holder again.
 
 Clients notice a missing holder, so the line is a warning. A node that lost a group logs the loss a moment later, when
 it knows which peers still respond. An unknown holder is logged only after some seconds, because most failovers finish
@@ -32,7 +32,7 @@ UNKNOWN_SECONDS = 5.0
 #: The reason logged for a lost group when its election gives none.
 LAPSED = "its lease ran out before it was renewed"
 
-#: Thousands of groups change hands one after the other; the log gathers the changes at this interval.
+#: Thousands of groups change their holder one after the other; the log gathers the changes at this interval.
 GATHER_SECONDS = 0.1
 
 #: This many names or addresses are listed; more are counted.
@@ -74,7 +74,7 @@ class Outcome:
 class UnheldGroupsLog:
     """Follows the holder of each group, and logs while `run` runs.
 
-    `addresses_of` returns each group's addresses; `notify` is that of the observers.
+    `addresses_of` returns each group's addresses; `notify` sends an event to the plugins that observe events.
     """
 
     def __init__(
@@ -87,6 +87,7 @@ class UnheldGroupsLog:
         self._node = node
         self._notify_plugins = notify
         self._unheld: dict[str, _UnheldGroup] = {}
+        # Groups that were logged as unheld, and whose new holder is not logged yet.
         self._recovered: defaultdict[Outcome, list[str]] = defaultdict(list)
         self._changed = Event()
 
@@ -168,4 +169,5 @@ def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Co
         return f"{whose}: nobody is known to hold {what}{reason}"
     if outcome.holder == node:
         return f"{whose}: lost {what} for a moment{reason}"
-    return f"{whose}: gave up {what}{f', {outcome.holder} has it now' if outcome.holder else ''}{reason}"
+    new_holder = f", {outcome.holder} has it now" if outcome.holder else ""
+    return f"{whose}: gave up {what}{new_holder}{reason}"

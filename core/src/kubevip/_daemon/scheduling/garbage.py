@@ -27,7 +27,7 @@ _logger = logging.getLogger("kubevip.app")
 #: for 50 ms.
 _YOUNG = 10_000
 _MIDDLE = 1
-_NEVER = 1_000_000_000
+_NEVER = 1_000_000_000  # the threshold of the oldest generation, which only this module collects
 #: When more batches than this have survived, even counting their objects takes too long.
 _MAX_BATCHES = 5
 _SETTLE_SECONDS = 60.0
@@ -35,6 +35,7 @@ _SETTLE_SECONDS = 60.0
 _MANY_ITEMS = 250
 _POLL_SECONDS = 0.5
 _SLOW_POLL_SECONDS = 5.0
+#: All objects are scanned when the memory use has grown by this factor, plus the margin.
 _GROWTH = 2
 _MARGIN_BYTES = 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
@@ -96,7 +97,8 @@ class GarbageCollection:
             self.collect_all()
         elif gc.isenabled():  # else a large start is under way, and all its objects are young
             gc.collect(1)
-            if gc.get_count()[2] > _MAX_BATCHES or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
+            _, _, surviving_batches = gc.get_count()
+            if surviving_batches > _MAX_BATCHES or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
                 gc.freeze()
             else:
                 gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
@@ -122,4 +124,5 @@ class GarbageCollection:
             self.settle()
 
     def _next_limit(self) -> int:
+        """Return the memory use, apart from the items, at which all objects are scanned next."""
         return _GROWTH * (self._resident() - _ITEM_BYTES * self._items()) + _MARGIN_BYTES

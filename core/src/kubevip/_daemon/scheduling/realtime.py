@@ -9,7 +9,7 @@ milliseconds therefore requests the lowest real-time priority, if the machine pe
 - No child process inherits real time (SCHED_RESET_ON_FORK). A child does inherit the soft RLIMIT_RTTIME, so a
   program that makes itself real-time has to raise that.
 - A real-time thread keeps its CPU from threads of equal priority until it blocks. These include the threads that renew
-  the fence or save a vote, and other instances. SCHED_RR switches only after 100 ms. This module therefore has the
+  a lease or save a vote, and other daemons. SCHED_RR switches only after 100 ms. This module therefore has the
   kernel send a signal (RLIMIT_RTTIME) when a thread has run for SLICE_SECONDS without blocking. The main thread then
   sleeps for a moment.
 - On a machine with one CPU, a real-time process could starve all other programs: reading 5,000 Services takes seconds.
@@ -59,9 +59,9 @@ class RealTime:
     """Controls the scheduling of this process. Create only one object, and use it in the main thread."""
 
     def __init__(self) -> None:
-        self._priorities: list[int] = []
+        self._priorities: list[int] = []  # one for each open `held` context; the highest applies
         self._is_over = False
-        self._is_resting = False
+        self._is_resting = False  # whether `pause` has suspended real time until the next poll
         self._is_postponed = False
         self._waits = -1  # the result of `_count_waits()` after the last slice
         self._burst_began = 0.0  # in the thread's CPU time
@@ -81,10 +81,10 @@ class RealTime:
                 is_real_time = self._use_real_time()
                 if is_real_time:
                     logger.info("scheduled in real time priority=%d", max(self._priorities))
-                    tg.start_soon(self._keep, self._use_real_time)
+                    tg.start_soon(self._reapply_priority, self._use_real_time)
                 elif _raise_priority():
                     logger.info("scheduled with niceness=%d", FALLBACK_NICENESS)
-                    tg.start_soon(self._keep, _raise_priority)
+                    tg.start_soon(self._reapply_priority, _raise_priority)
                 if self._is_postponed:
                     _use_normal_scheduling()
                 yield is_real_time
@@ -115,7 +115,8 @@ class RealTime:
         self._is_resting = True
         _use_normal_scheduling()
 
-    async def _keep(self, apply_priority: Callable[[], bool]) -> None:
+    async def _reapply_priority(self, apply_priority: Callable[[], bool]) -> None:
+        """Apply the priority again at each poll, for new threads and after a pause, until cancelled."""
         while True:
             await sleep(POLL_SECONDS)
             if self._is_over:
@@ -127,6 +128,7 @@ class RealTime:
                 apply_priority()
 
     def _use_real_time(self) -> bool:
+        """Give all threads real-time priority; return whether that is permitted."""
         try:
             signal.signal(signal.SIGXCPU, self._end_slice)  # first: its default action ends the process
             _limit_slices()
@@ -138,8 +140,8 @@ class RealTime:
         return _is_real_time()
 
     def _end_slice(self, number: int, frame: FrameType | None) -> None:
-        """Let other processes run, between two instructions of the long computation."""
-        if _count_waits() != self._waits:
+        """Handle SIGXCPU: sleep for a moment in the middle of a long computation, so that others can run."""
+        if _count_waits() != self._waits:  # the thread has blocked since the last slice, so this is a new burst
             self._burst_began = time.thread_time() - SLICE_SECONDS
         worked = time.thread_time() - self._burst_began
         if worked >= LONGEST_SECONDS:

@@ -1,4 +1,8 @@
-"""Checks of the two simplest kinds of services: agents and observers."""
+"""Conformance checks for the two simplest kinds of plugin service. Authors of plugins call them in their tests.
+
+An agent is a background task that runs until it is cancelled. An observer receives the node's events. The constants
+below name the duties of `kubevip.abc`, and a failed check quotes the duty that was broken.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ REPORT = "Agent.run (reports a Health, from the event-loop thread, while it runs
 NOTIFY = "Observer.notify (takes any event, and does not block)"
 CLOSE = "Observer (closes in bounded time)"
 
-#: An event of each name, and one of a later version.
+#: An event of each known name, and an unknown event such as a later version of kubevip might send.
 EVENTS: Mapping[str, Mapping[str, object]] = {
     "leading": {"group": "check", "term": 1, "why": "n3 is silent", "kind": "other"},
     "announced": {"vip": "check", "group": "check", "outage_ms": (100.0, 5.0, 1.0, 1.0)},
@@ -36,7 +40,7 @@ EVENTS: Mapping[str, Mapping[str, object]] = {
     "fit": {"group": "check"},
     "of-a-later-version": {},
 }
-_BURSTS = 100  # of all events: as many as in a failover of hundreds of groups
+_BURSTS = 100  # how often each event is sent, as in a failover of many groups
 
 
 async def check_agent(
@@ -55,35 +59,36 @@ async def check_agent(
 
 
 async def _run(agent: Agent, seconds: float, grace_seconds: float) -> None:
+    """Run the agent for `seconds`, cancel it, and check its reports and how fast it stops."""
     scope = CancelScope()
     ended = Event()
     thread = threading.get_ident()
-    wrong = list[str]()
+    violations = list[str]()
 
     def report(health: Health) -> None:
         if threading.get_ident() != thread:
-            wrong.append("it reported from another thread")
+            violations.append("it reported from another thread")
         elif ended.is_set():
-            wrong.append("it reported after it had ended")
+            violations.append("it reported after it had ended")
         if type(health) is not Health:
-            wrong.append(f"it reported {health!r}")
+            violations.append(f"it reported {health!r}")
 
     async def run() -> None:
         with scope:
             await agent.run(report)
         ended.set()
 
-    asked = current_time()
+    stop_began = current_time()
     async with create_task_group() as tg:
         tg.start_soon(run)
         await sleep(seconds)
         require(not ended.is_set(), RUN, "it returned without being cancelled")
-        asked = current_time()
+        stop_began = current_time()
         scope.cancel()
-    took = current_time() - asked
+    took = current_time() - stop_began
     require(took <= grace_seconds + SLACK_SECONDS, RUN, f"it went on for {took:.2f} s when cancelled")
     await sleep(SLACK_SECONDS)
-    for seen in wrong:
+    for seen in violations:
         require(False, REPORT, seen)
 
 
@@ -109,6 +114,6 @@ async def check_observer(
                     took = time.monotonic() - began
                     require(took <= 2 * SLACK_SECONDS, NOTIFY, f"{_BURSTS} events {name!r} take over {took:.1f} s")
                 await anyio.lowlevel.checkpoint()
-            asked = current_time()
-        took = current_time() - asked
+            stop_began = current_time()
+        took = current_time() - stop_began
         require(took <= grace_seconds + SLACK_SECONDS, CLOSE, f"it took {took:.2f} s, the grace is {grace_seconds:g} s")

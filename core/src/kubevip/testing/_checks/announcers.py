@@ -1,4 +1,9 @@
-"""Checks that an announcer leaves nothing behind, whenever it is stopped, and that it obeys its tenure."""
+"""The conformance check for announcers, the plugins that make the network send a virtual IP's traffic to this node.
+
+The author of a plugin calls `check_announcer` in a test. It checks that the announcer leaves nothing behind, whenever
+it is stopped. It also checks that the announcer sends nothing outside its tenure (the period in which this node may
+hold the address). The constants below name the duties of `kubevip.abc.Announcer`.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +49,9 @@ class Wire:
 
 
 @frozen(kw_only=True)
-class _Rig:
+class _Setup:
+    """The announcer under test, its address, and the limits of the check."""
+
     announcer: Announcer
     vip: VirtualIP
     wire: Wire
@@ -52,10 +59,10 @@ class _Rig:
     quiet_seconds: float
     repair_within_seconds: float
 
-    async def gone(self, when: str) -> None:
+    async def require_unreachable(self, when: str) -> None:
         require(not await self.wire.is_reachable(), IN_AND_OUT, f"{self.vip.name} still answers {when}")
 
-    async def quiet(self, when: str) -> None:
+    async def require_no_frames(self, when: str) -> None:
         if self.wire.count_sent is None:
             return
         before = self.wire.count_sent()
@@ -71,20 +78,20 @@ class _Rig:
 class _Announcement:
     """One announcement of the address, in a task of its own; `cancel` stops it as the core does."""
 
-    def __init__(self, rig: _Rig, tenure: ManualTenure) -> None:
+    def __init__(self, setup: _Setup, tenure: ManualTenure) -> None:
         self.entered = Event()
         self.reports: list[Health] = []
-        self._rig = rig
+        self._setup = setup
         self._tenure = tenure
         self._scope = CancelScope()
         self._left = Event()
         self._thread = threading.get_ident()
-        self._foreign = 0
+        self._reports_from_other_threads = 0
 
     async def run(self) -> None:
         try:
             with self._scope:
-                async with self._rig.announcer.announce(self._rig.vip, self._tenure, self._report):
+                async with self._setup.announcer.announce(self._setup.vip, self._tenure, self._report):
                     self.entered.set()
                     await sleep_forever()
         finally:
@@ -94,20 +101,20 @@ class _Announcement:
         if threading.get_ident() == self._thread:
             self.reports.append(health)
         else:
-            self._foreign += 1
+            self._reports_from_other_threads += 1
 
     async def cancel(self, when: str) -> None:
-        asked = current_time()
+        cancelled_at = current_time()
         self._scope.cancel()
         await self._left.wait()
-        took = current_time() - asked
-        grace = self._rig.grace_seconds
+        took = current_time() - cancelled_at
+        grace = self._setup.grace_seconds
         require(
             took <= grace + SLACK_SECONDS, IN_AND_OUT, f"leaving took {took:.2f} s {when}, the grace is {grace:g} s"
         )
-        require(self._foreign == 0, REPAIR, "it reported from a thread that is not the event loop's")
+        require(self._reports_from_other_threads == 0, REPAIR, "it reported from a thread that is not the event loop's")
         require(all(isinstance(it, Health) for it in self.reports), REPAIR, f"it reported {self.reports!r}")
-        await self._rig.gone(f"after it was cancelled {when}")
+        await self._setup.require_unreachable(f"after it was cancelled {when}")
 
 
 async def check_announcer(
@@ -137,7 +144,7 @@ async def check_announcer(
     """
     with plain_failures():
         async with make() as announcer:
-            rig = _Rig(
+            setup = _Setup(
                 announcer=announcer,
                 vip=vip,
                 wire=wire,
@@ -145,49 +152,50 @@ async def check_announcer(
                 quiet_seconds=quiet_seconds,
                 repair_within_seconds=repair_within_seconds,
             )
-            await rig.gone("before it was announced")
-            took = await _hold(rig, enter_within_seconds)
-            await _hold(rig, enter_within_seconds)
+            await setup.require_unreachable("before it was announced")
+            took = await _hold(setup, enter_within_seconds)
+            await _hold(setup, enter_within_seconds)
             for cut in range(cuts):
-                await _cancel_while_entering(rig, passes=cut)
-                await _cancel_while_entering(rig, seconds=took * cut / cuts)
-            await _outlive_tenure(rig, enter_within_seconds)
-            await _enter_too_late(rig)
+                await _cancel_while_entering(setup, passes=cut)
+                await _cancel_while_entering(setup, seconds=took * cut / cuts)
+            await _outlive_tenure(setup, enter_within_seconds)
+            await _enter_too_late(setup)
             if impossible is not None:
-                await _refuse(rig, impossible)
-            await _hold(rig, enter_within_seconds)
-        await rig.gone("after the announcer was closed")
+                await _refuse(setup, impossible)
+            await _hold(setup, enter_within_seconds)
+        await setup.require_unreachable("after the announcer was closed")
 
 
-async def _enter(rig: _Rig, announcement: _Announcement, seconds: float) -> None:
+async def _enter(setup: _Setup, announcement: _Announcement, seconds: float) -> None:
     with move_on_after(seconds):
         await announcement.entered.wait()
-    require(announcement.entered.is_set(), IN_AND_OUT, f"{rig.vip.name} was not announced within {seconds:g} s")
-    require(await rig.wire.is_reachable(), IN_AND_OUT, f"{rig.vip.name} does not answer although it was entered")
+    require(announcement.entered.is_set(), IN_AND_OUT, f"{setup.vip.name} was not announced within {seconds:g} s")
+    require(await setup.wire.is_reachable(), IN_AND_OUT, f"{setup.vip.name} does not answer although it was entered")
 
 
-async def _hold(rig: _Rig, enter_within_seconds: float) -> float:
+async def _hold(setup: _Setup, enter_within_seconds: float) -> float:
     """Announce, disturb, withdraw; return how long entering took."""
-    announcement = _Announcement(rig, make_tenure(group=rig.vip.group, seconds=3600))
+    announcement = _Announcement(setup, make_tenure(group=setup.vip.group, seconds=3600))
     took = 0.0
     async with create_task_group() as tg:
         began = current_time()
         tg.start_soon(announcement.run)
-        await _enter(rig, announcement, enter_within_seconds)
+        await _enter(setup, announcement, enter_within_seconds)
         took = current_time() - began
-        if rig.wire.disturb is not None:
-            await rig.wire.disturb()
-            with move_on_after(rig.repair_within_seconds) as limit:
-                while not await rig.wire.is_reachable():
-                    await sleep(rig.repair_within_seconds / 100)  # polls, because it watches from outside
-            require(not limit.cancelled_caught, REPAIR, f"{rig.vip.name} was taken away and did not come back")
+        if setup.wire.disturb is not None:
+            await setup.wire.disturb()
+            with move_on_after(setup.repair_within_seconds) as limit:
+                while not await setup.wire.is_reachable():
+                    await sleep(setup.repair_within_seconds / 100)  # polls, because it watches from outside
+            require(not limit.cancelled_caught, REPAIR, f"{setup.vip.name} was taken away and did not come back")
         await announcement.cancel("while it was held")
-        await rig.quiet("after it was withdrawn")
+        await setup.require_no_frames("after it was withdrawn")
     return took
 
 
-async def _cancel_while_entering(rig: _Rig, *, passes: int = 0, seconds: float = 0.0) -> None:
-    announcement = _Announcement(rig, make_tenure(group=rig.vip.group))
+async def _cancel_while_entering(setup: _Setup, *, passes: int = 0, seconds: float = 0.0) -> None:
+    """Cancel the announcer after `passes` iterations of the event loop and `seconds`, while it is starting."""
+    announcement = _Announcement(setup, make_tenure(group=setup.vip.group))
     async with create_task_group() as tg:
         tg.start_soon(announcement.run)
         for _ in range(passes):
@@ -197,25 +205,25 @@ async def _cancel_while_entering(rig: _Rig, *, passes: int = 0, seconds: float =
         await announcement.cancel(f"after {passes} scheduler passes and {seconds * 1000:.1f} ms")
 
 
-async def _outlive_tenure(rig: _Rig, enter_within_seconds: float) -> None:
+async def _outlive_tenure(setup: _Setup, enter_within_seconds: float) -> None:
     """End the tenure and cancel no task, as for a process that was frozen meanwhile."""
-    tenure = make_tenure(group=rig.vip.group, seconds=3600)
-    announcement = _Announcement(rig, tenure)
+    tenure = make_tenure(group=setup.vip.group, seconds=3600)
+    announcement = _Announcement(setup, tenure)
     async with create_task_group() as tg:
         tg.start_soon(announcement.run)
-        await _enter(rig, announcement, enter_within_seconds)
+        await _enter(setup, announcement, enter_within_seconds)
         tenure.end()
-        await sleep(rig.quiet_seconds / 5)  # another thread may still send a frame that was allowed
-        await rig.quiet("after its tenure ended")
+        await sleep(setup.quiet_seconds / 5)  # another thread may still send a frame that was allowed
+        await setup.require_no_frames("after its tenure ended")
         await announcement.cancel("after its tenure ended")
 
 
-async def _enter_too_late(rig: _Rig) -> None:
+async def _enter_too_late(setup: _Setup) -> None:
     """Enter with a tenure that is over: refuse, or do nothing; but send nothing."""
-    tenure = make_tenure(group=rig.vip.group)
+    tenure = make_tenure(group=setup.vip.group)
     tenure.end()
-    announcement = _Announcement(rig, tenure)
-    before = rig.wire.count_sent() if rig.wire.count_sent is not None else 0
+    announcement = _Announcement(setup, tenure)
+    before = setup.wire.count_sent() if setup.wire.count_sent is not None else 0
 
     async def run() -> None:
         try:
@@ -225,19 +233,20 @@ async def _enter_too_late(rig: _Rig) -> None:
 
     async with create_task_group() as tg:
         tg.start_soon(run)
-        await sleep(rig.quiet_seconds)
-        seen = f"{rig.vip.name} was made reachable in a tenure that was over"
-        require(not await rig.wire.is_reachable(), TENURE, seen)
+        await sleep(setup.quiet_seconds)
+        seen = f"{setup.vip.name} was made reachable in a tenure that was over"
+        require(not await setup.wire.is_reachable(), TENURE, seen)
         await announcement.cancel("in a tenure that was over")
-    if rig.wire.count_sent is not None:
-        require(rig.wire.count_sent() == before, TENURE, f"{rig.vip.name} was announced in a tenure that was over")
+    if setup.wire.count_sent is not None:
+        require(setup.wire.count_sent() == before, TENURE, f"{setup.vip.name} was announced in a tenure that was over")
 
 
-async def _refuse(rig: _Rig, impossible: VirtualIP) -> None:
+async def _refuse(setup: _Setup, impossible: VirtualIP) -> None:
+    """Check that the announcer raises a helpful AnnounceError for an address that it cannot assign."""
     refusal: Exception | None = None
-    with move_on_after(rig.repair_within_seconds):
+    with move_on_after(setup.repair_within_seconds):
         try:
-            async with rig.announcer.announce(impossible, make_tenure(group=impossible.group), lambda health: None):
+            async with setup.announcer.announce(impossible, make_tenure(group=impossible.group), lambda health: None):
                 pass
         except AnnounceError as error:
             refusal = error

@@ -1,4 +1,9 @@
-"""Runs one candidacy for the conformance checks of elections, validates its reports, and can freeze it."""
+"""One node's candidacy for a group, as the conformance checks of election plugins run it.
+
+`Candidate` plays the core: it calls `Election.campaign`, validates each report of leadership, and can freeze the
+election's coroutine. `elections.py` and `handover.py` build their scenarios from it. The constants below name the
+duties of `kubevip.abc.Election`, and a failed check quotes the duty that was broken.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +54,7 @@ class Candidate:
         group: str,
         terms: list[int],
         limits: Limits,
-        changed: Callable[[Candidate], None] = lambda stand: None,
+        changed: Callable[[Candidate], None] = lambda candidate: None,
     ) -> None:
         self.name = name
         self.group = group
@@ -57,7 +62,7 @@ class Candidate:
         self._terms = terms
         self._limits = limits
         self._changed = changed
-        self._problems: list[tuple[str, str]] = []
+        self._problems: list[tuple[str, str]] = []  # each broken duty, with what was observed
         self._thread = threading.get_ident()
         self._scope = CancelScope()
         self._returned = Event()
@@ -66,7 +71,7 @@ class Candidate:
         self._longest_interval = 0.0
         self.freezer = Freezer()
         self.is_disturbed = False
-        """Whether the check has halted it or taken its store away; a report may then come after its own end."""
+        """Whether the check has frozen it or cut it off; a reported lease may then have expired already."""
 
     @property
     def is_holding(self) -> bool:
@@ -101,6 +106,7 @@ class Candidate:
         require(self._scope.cancel_called, RELEASE, f"campaign({self.group!r}) returned without being cancelled")
 
     def _report(self, now: Leadership) -> None:
+        """Validate one report of the election, and record the duties that it breaks."""
         # never raise into the election: the check raises these problems where it waits
         if threading.get_ident() != self._thread:
             self._problems.append((REPORTS, f"{now} was reported from another thread"))
@@ -165,10 +171,10 @@ class Candidate:
 
     async def stop(self) -> None:
         """Cancel the candidacy, as the core does after the withdrawal; check that it releases and reports no more."""
-        asked = current_time()
+        cancelled_at = current_time()
         self._scope.cancel()
         await self._returned.wait()
-        took = current_time() - asked
+        took = current_time() - cancelled_at
         grace = self._limits.grace_seconds
         require(took <= grace + SLACK_SECONDS, RELEASE, f"it took {took:.2f} s, the grace was {grace:g} s")
         await sleep(max(self._longest_interval * 2, SLACK_SECONDS / 5))

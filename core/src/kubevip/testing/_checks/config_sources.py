@@ -1,4 +1,9 @@
-"""Checks of a configuration source: whole snapshots, refusals that disturb nothing, reading again when asked."""
+"""The conformance check for configuration sources, the plugins that publish snapshots of the desired state.
+
+The author of a plugin calls `check_source` in a test. It changes, breaks and repairs the source's input. The source
+must publish each change as a whole snapshot, and reject unreadable input without publishing anything. The constants
+below name the duties of `kubevip.abc.ConfigSource`.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +59,7 @@ class _Watch:
         self.rejected: Latest[tuple[tuple[Problem, ...], ...]] = Latest(())
         self.reload = Latest(0)
         self._thread = threading.get_ident()
-        self.is_foreign = False
+        self.has_used_other_thread = False
         self.feed = Feed(
             publish=self._publish, reject=self._reject, status=Latest(Snapshot(node="n1")), reload=self.reload
         )
@@ -67,13 +72,13 @@ class _Watch:
         if threading.get_ident() == self._thread:
             self.published.set((*self.published.value, desired))
         else:
-            self.is_foreign = True
+            self.has_used_other_thread = True
 
     def _reject(self, problems: Sequence[Problem]) -> None:
         if threading.get_ident() == self._thread:
             self.rejected.set((*self.rejected.value, tuple(problems)))
         else:
-            self.is_foreign = True
+            self.has_used_other_thread = True
 
 
 async def check_source(
@@ -104,29 +109,30 @@ async def check_source(
 
             async with create_task_group() as tg:
                 tg.start_soon(run)
-                await _first(source, watch, notice_within_seconds)
-                await _edited(watch, edits, notice_within_seconds)
-                await _asked(watch, notice_within_seconds)
-                asked = current_time()
+                await _check_first_snapshot(source, watch, notice_within_seconds)
+                await _check_edits(watch, edits, notice_within_seconds)
+                await _check_reload(watch, notice_within_seconds)
+                cancelled_at = current_time()
                 scope.cancel()
                 await ended.wait()
-                took = current_time() - asked
+                took = current_time() - cancelled_at
                 require(took <= grace_seconds + SLACK_SECONDS, END, f"it went on for {took:.2f} s when cancelled")
             count = len(watch.published.value)
             await sleep(SLACK_SECONDS)
             require(len(watch.published.value) == count, END, "it published after it had ended")
-            require(not watch.is_foreign, PUBLISH, "it reported from a thread that is not the event loop's")
+            require(not watch.has_used_other_thread, PUBLISH, "it reported from a thread that is not the event loop's")
         async with make() as again:
             if edits.spoil is not None and edits.mend is not None:
                 edits.spoil()
-                await _refused_at_start(again, notice_within_seconds)
+                await _check_bad_input_at_start(again, notice_within_seconds)
                 edits.mend()
         if edits.away is not None:
             async with make() as source:
-                await _lose_server(source, edits.away, edits.change, notice_within_seconds)
+                await _check_server_outage(source, edits.away, edits.change, notice_within_seconds)
 
 
-async def _first(source: ConfigSource, watch: _Watch, seconds: float) -> None:
+async def _check_first_snapshot(source: ConfigSource, watch: _Watch, seconds: float) -> None:
+    """Check that the source publishes within `seconds`, and that `load` returns the same snapshot."""
     loaded: Desired | None = None
     if isinstance(source, SupportsLoad):
         loaded, warnings = source.load()
@@ -143,10 +149,10 @@ async def _first(source: ConfigSource, watch: _Watch, seconds: float) -> None:
     require(loaded is None or loaded == watch.last, LOAD, f"it loaded {loaded!r} and published {watch.last!r}")
 
 
-async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
+async def _check_edits(watch: _Watch, edits: Edits, seconds: float) -> None:
     """Change, rewrite, break and repair the input, without a reload."""
     if edits.change is not None:
-        await _changes(watch, edits.change, seconds)
+        await _check_change(watch, edits.change, seconds)
     if edits.touch is not None:
         before = watch.last
         edits.touch()
@@ -172,10 +178,10 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         require(len(watch.published.value) > published, PUBLISH, "the source did not publish its repaired input")
         require(watch.last == before, PUBLISH, "the repaired input gave another snapshot than before")
     if edits.change is not None:
-        await _changes(watch, edits.change, seconds)
+        await _check_change(watch, edits.change, seconds)
 
 
-async def _changes(watch: _Watch, change: Callable[[], None], seconds: float, duty: str = PUBLISH) -> None:
+async def _check_change(watch: _Watch, change: Callable[[], None], seconds: float, duty: str = PUBLISH) -> None:
     before = watch.last
     change()
     with move_on_after(seconds):
@@ -183,7 +189,7 @@ async def _changes(watch: _Watch, change: Callable[[], None], seconds: float, du
     require(watch.last != before, duty, f"a change was not published within {seconds:g} s")
 
 
-async def _asked(watch: _Watch, seconds: float) -> None:
+async def _check_reload(watch: _Watch, seconds: float) -> None:
     """Ask for a reload of an unchanged input."""
     before = watch.last
     rejected = len(watch.rejected.value)
@@ -193,7 +199,7 @@ async def _asked(watch: _Watch, seconds: float) -> None:
     require(len(watch.rejected.value) == rejected, REJECT, "reading again what had not changed was a problem")
 
 
-async def _lose_server(
+async def _check_server_outage(
     source: ConfigSource,
     away: Callable[[], AbstractAsyncContextManager[object]],
     change: Callable[[], None] | None,
@@ -213,7 +219,7 @@ async def _lose_server(
 
     async with create_task_group() as tg:
         tg.start_soon(keep_running)
-        await _first(source, watch, seconds)
+        await _check_first_snapshot(source, watch, seconds)
         before = watch.last
         count = len(watch.published.value)
         async with away():
@@ -222,11 +228,11 @@ async def _lose_server(
         for published in watch.published.value[count:]:
             require(published == before, AWAY, f"it published {published!r} without its server")
         if change is not None:
-            await _changes(watch, change, 2 * seconds, AWAY)  # it may be in a pause between two attempts
+            await _check_change(watch, change, 2 * seconds, AWAY)  # it may be in a pause between two attempts
         tg.cancel_scope.cancel()
 
 
-async def _refused_at_start(source: ConfigSource, seconds: float) -> None:
+async def _check_bad_input_at_start(source: ConfigSource, seconds: float) -> None:
     """Start the source on unreadable input: it has to reject the input, and publish nothing."""
     if isinstance(source, SupportsLoad):
         try:

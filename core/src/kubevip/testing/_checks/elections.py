@@ -1,4 +1,8 @@
-"""Checks an election on one node, which wins."""
+"""The conformance check for an election plugin on a single node, which therefore has to win.
+
+The author of a plugin calls `check_election` in a test. It checks that the node leads, renews its lease in time,
+releases when cancelled, and never repeats a term. `handover.py` has the check for several competing nodes.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ if TYPE_CHECKING:
 async def _running_candidate(
     election: Election, group: str, terms: list[int], limits: Limits
 ) -> AsyncGenerator[Candidate]:
+    """Run a candidacy for `group` while the body runs; then stop it, and check how it stops."""
     candidate = Candidate("this node", group, terms, limits)
     async with create_task_group() as tg:
         tg.start_soon(candidate.run, election)

@@ -1,4 +1,7 @@
-"""One request and its answer over a relay, and a backend whose answers the test can delay.
+"""A small client and a small backend, with which the conformance check of proxies sends requests through a proxy.
+
+The backend answers with its own name, so the client can see where a request went. The check can delay an answer, to
+keep a connection open while it changes the proxy.
 
 The bytes are HTTP/1.1, so that the same exchange goes through a proxy that only relays bytes and through one that
 understands HTTP.
@@ -39,15 +42,20 @@ async def _read_message(stream: ByteStream) -> bytes:
     """Read the headers of a message, and its body if it has one; b"" when the other side has gone."""
     read = b""
     try:
-        while not read.partition(_END)[1] or len(read.partition(_END)[2]) < _length(read.partition(_END)[0]):
+        while not _is_complete(read):
             read += await stream.receive()
     except GONE:
         return b""
     return read
 
 
-def _length(head: bytes) -> int:
-    for line in head.lower().split(b"\r\n"):
+def _is_complete(message: bytes) -> bool:
+    headers, end, body = message.partition(_END)
+    return bool(end) and len(body) >= _content_length(headers)
+
+
+def _content_length(headers: bytes) -> int:
+    for line in headers.lower().split(b"\r\n"):
         name, _, value = line.partition(b":")
         if name == b"content-length":
             return int(value)
@@ -70,9 +78,9 @@ class EchoBackend:
                     self.was_asked.set()
                     await self.go_on.wait()
                 body = self.name.encode()
-                head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n"
+                headers = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n"
                 try:
-                    await stream.send(head.encode() + body)
+                    await stream.send(headers.encode() + body)
                 except GONE:
                     return
 

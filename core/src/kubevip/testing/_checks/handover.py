@@ -1,6 +1,9 @@
-"""Checks an election on several nodes that compete, while their leader is stopped, halted and cut off.
+"""The conformance check for an election plugin on several competing nodes: no two may ever lead at the same time.
 
-No check can see one part of duty 5: that an election which raises has released nothing.
+The author of a plugin calls `check_handover` in a test. All nodes run in one process. The check stops the leader,
+freezes it, cuts it off from the election's server (its "store", such as etcd), and restarts that server.
+
+No check can see one part of duty 5 of `kubevip.abc.Election`: that an election which raises has released nothing.
 """
 
 from __future__ import annotations
@@ -45,13 +48,13 @@ class _Contest:
         self._candidates: dict[int, Candidate] = {}
         self._terms: list[list[int]] = [[] for _ in elections]
         self._leader: Latest[int | None] = Latest(None)
-        self._overlaps: list[str] = []
+        self._overlaps: list[str] = []  # the pairs of nodes that led at the same time
 
-    def stand(self) -> None:
+    def start_candidates(self) -> None:
         """Start a candidacy on every node that has none."""
         for node in range(len(self._elections)):
             if node not in self._candidates:
-                self._stand(node)
+                self._start_candidate(node)
 
     async def stop(self, *, but: int | None = None) -> None:
         """Cancel the candidacies."""
@@ -62,21 +65,21 @@ class _Contest:
 
     async def rotate(self) -> None:
         """Cancel the leader, and restart its candidacy when another node leads. Repeat once for each node."""
-        node = await self._led(RELEASE)
+        node = await self._require_leader(RELEASE)
         for _ in self._elections:
             await self._candidates[node].keeps_leading()
             await self._candidates[node].stop()
             former = node
-            node = await self._led(RELEASE, but=node)
-            self._stand(former)
+            node = await self._require_leader(RELEASE, but=node)
+            self._start_candidate(former)
 
     async def halt(self, *, is_before_report: bool) -> None:
         """Halt the leader until another node leads, as if its process were frozen; then let it continue.
 
-        Right after a report this shows a lease that outlasts its lock. Right before one it shows a lease that counts
-        from the answer, and not from the request.
+        A halt right after a report detects a reported lease that lasts longer than the lock in the store. A halt right
+        before a report detects a lease that is counted from the store's answer, and not from the request.
         """
-        node = await self._led(REPORTS)
+        node = await self._require_leader(REPORTS)
         leader = self._candidates[node]
         await leader.keeps_leading()
         await leader.keeps_leading()  # now the freezer knows the number of steps between two reports
@@ -89,19 +92,19 @@ class _Contest:
 
     async def cut_off(self, cut: Callable[[int], AbstractAsyncContextManager[object]]) -> None:
         """Cut the leader off from its store: another has to lead, and afterwards the first has to be able to."""
-        node = await self._led(REPORTS)
+        node = await self._require_leader(REPORTS)
         self._candidates[node].is_disturbed = True
         when = f" when node {node + 1} was cut off from its store"
         async with cut(node):
-            await self._led(REPORTS, but=node, after_seconds=self._candidates[node].seconds_left, when=when)
+            await self._require_leader(REPORTS, but=node, after_seconds=self._candidates[node].seconds_left, when=when)
         await sleep(SLACK_SECONDS)
         await self.stop(but=node)
-        await self._led(RETRIES, when=" after the store could be reached again")
-        self.stand()
+        await self._require_leader(RETRIES, when=" after the store could be reached again")
+        self.start_candidates()
 
     async def restart(self, restart: Callable[[], Awaitable[object]]) -> None:
         """Restart the store under a leader. Then restart it twice under one node, whose terms must not come back."""
-        leader = self._candidates[await self._led(REPORTS)]
+        leader = self._candidates[await self._require_leader(REPORTS)]
         when = " after a restart of the store"
         await leader.keeps_leading()
         for candidate in self._candidates.values():
@@ -110,14 +113,14 @@ class _Contest:
         await restart()
         await sleep(lease_seconds)
         self._check_invariants(RESTART, when)
-        await self._led(RETRIES, after_seconds=lease_seconds, when=when)
+        await self._require_leader(RETRIES, after_seconds=lease_seconds, when=when)
         for _ in range(2):
             await self.stop()
             await restart()
-            self._stand(0).is_disturbed = True
-            await self._led(RETRIES, after_seconds=lease_seconds, when=when)
+            self._start_candidate(0).is_disturbed = True
+            await self._require_leader(RETRIES, after_seconds=lease_seconds, when=when)
 
-    def _stand(self, node: int) -> Candidate:
+    def _start_candidate(self, node: int) -> Candidate:
         def check_report(candidate: Candidate) -> None:
             if candidate.is_holding:
                 others = (it for it in self._candidates.values() if it.is_holding and it is not candidate)
@@ -138,7 +141,9 @@ class _Contest:
             return await self._leader.wait_until(is_held)
         return None
 
-    async def _led(self, duty: str, *, but: int | None = None, after_seconds: float = 0.0, when: str = "") -> int:
+    async def _require_leader(
+        self, duty: str, *, but: int | None = None, after_seconds: float = 0.0, when: str = ""
+    ) -> int:
         """Return the node that leads; `duty` is broken if none does in time."""
         seconds = after_seconds + self._limits.lead_within_seconds
         node = await self._wait_for_leader(seconds, but=but)
@@ -186,7 +191,7 @@ async def check_handover(
             elections = [await opened.enter_async_context(make()) for make in makes]
             async with create_task_group() as tasks:
                 contest = _Contest(elections, group, limits, tasks)
-                contest.stand()
+                contest.start_candidates()
                 await contest.rotate()
                 for is_before_report in (False, True):
                     await contest.halt(is_before_report=is_before_report)

@@ -1,4 +1,7 @@
-"""Checks a health check against a target that fails and recovers, and checks that a probe can be cancelled."""
+"""The conformance check for health check plugins. The author of a plugin calls `check_health_check` in a test.
+
+It probes a target that fails and recovers, and checks that a probe of a hanging target can be cancelled.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
     from kubevip.abc import Check
 
 PROBE = "Check.probe (says whether the target is healthy; never raises because of the target)"
-CUT = "Check.probe (interval, timeout, rise and fall are the caller's, so it ends when it is cancelled)"
+CANCEL = "Check.probe (interval, timeout, rise and fall are the caller's, so it ends when it is cancelled)"
 
 
 async def check_health_check(
@@ -49,12 +52,13 @@ async def check_health_check(
                 await _expect(check, target, True, answer_within_seconds)
             if hang is not None:
                 await hang()
-                await _cut(check, target)
+                await _check_cancellation(check, target)
                 await mend()
                 await _expect(check, target, True, answer_within_seconds)
 
 
 async def _expect(check: Check, target: Target, is_healthy: bool, seconds: float) -> None:
+    """Probe once, and check that the result is well-formed and says `is_healthy`."""
     try:
         with fail_after(seconds):
             result = await check.probe(target)
@@ -71,7 +75,7 @@ async def _expect(check: Check, target: Target, is_healthy: bool, seconds: float
     require("\n" not in result.reason, PROBE, f"its reason is more than one line: {result.reason!r}")
 
 
-async def _cut(check: Check, target: Target) -> None:
+async def _check_cancellation(check: Check, target: Target) -> None:
     scope = CancelScope()
     ended = Event()
 
@@ -84,9 +88,9 @@ async def _cut(check: Check, target: Target) -> None:
         tg.start_soon(probe)
         with CancelScope(deadline=current_time() + SLACK_SECONDS):
             await ended.wait()
-        require(not ended.is_set(), CUT, "it returned although the target does not respond")
-        asked = current_time()
+        require(not ended.is_set(), CANCEL, "it returned although the target does not respond")
+        cancelled_at = current_time()
         scope.cancel()
         await ended.wait()
-        took = current_time() - asked
-        require(took <= SLACK_SECONDS, CUT, f"it went on for {took:.2f} s when cancelled")
+        took = current_time() - cancelled_at
+        require(took <= SLACK_SECONDS, CANCEL, f"it went on for {took:.2f} s when cancelled")

@@ -1,4 +1,8 @@
-"""Checks of a plugin's entry module and of the providers it offers."""
+"""Static conformance checks of a plugin, which open no service. Authors of plugins call them in their tests.
+
+They check the entry module (the module that the plugin's entry point names) and its providers. A provider describes one
+service that the plugin offers: its name, its configuration class, and the function that opens it.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ HEAVY = frozenset(
 _LIGHT = "a plugin's entry module imports kubevip, the standard library and configuration classes only"
 _DOCUMENTED = "every field of a configuration class is documented below it"
 
-_PROBE = """
+_LIST_IMPORTS = """
 import importlib, sys
 from kubevip import *
 before = set(sys.modules)
@@ -59,7 +63,7 @@ def check_plugin(module: ModuleType) -> Plugin:
             f"protocols of {provider.name!r} is empty",
         )
     for command in plugin.commands:
-        _one_line(command.name, command.summary)
+        _check_summary(command.name, command.summary)
     _check_imports(name)
     return plugin
 
@@ -72,7 +76,7 @@ def check_provider(provider: AnyProvider) -> None:
 
     :raises AssertionError: naming the broken rule.
     """
-    _one_line(provider.name, provider.summary)
+    _check_summary(provider.name, provider.summary)
     for cls in filter(None, (provider.config, provider.options)):
         require(
             "__eq__" in vars(cls),
@@ -82,14 +86,14 @@ def check_provider(provider: AnyProvider) -> None:
         require(_refuses_unknown_keys(provider, cls), "unknown keys are refused", f"{cls.__name__} takes any key")
         missing = undocumented_fields(cls)
         require(not missing, _DOCUMENTED, f"{cls.__name__} says nothing of {', '.join(missing)}")
-    _takes(provider, "open", "config, host")
+    _check_signature(provider, "open", "config, host")
     if provider.describe is not None:
-        _takes(provider, "describe", "config, outlook")
+        _check_signature(provider, "describe", "config, outlook")
     for name in ("claims", "foresee"):
         if getattr(provider, name) is not None:
-            _takes(provider, name, "config")
+            _check_signature(provider, name, "config")
     if provider.cleanup is not None:
-        _takes(provider, "cleanup", "instance, state_dir")
+        _check_signature(provider, "cleanup", "instance, state_dir")
 
 
 def undocumented_fields(cls: type) -> tuple[str, ...]:
@@ -111,7 +115,7 @@ def undocumented_fields(cls: type) -> tuple[str, ...]:
     )
 
 
-def _one_line(name: str, summary: str) -> None:
+def _check_summary(name: str, summary: str) -> None:
     require(
         bool(summary.strip()) and "\n" not in summary,
         "a summary is one line for people",
@@ -128,7 +132,7 @@ def _refuses_unknown_keys(provider: AnyProvider, cls: type) -> bool:
     return False
 
 
-def _takes(provider: AnyProvider, what: str, parameters: str) -> None:
+def _check_signature(provider: AnyProvider, what: str, parameters: str) -> None:
     try:
         inspect.signature(getattr(provider, what)).bind(*parameters.split(", "))
     except TypeError as error:
@@ -139,7 +143,7 @@ def _check_imports(name: str) -> None:
     """Import the module in a process that has only kubevip, and check the modules that came with it."""
     paths = os.pathsep.join(path or os.getcwd() for path in sys.path)
     result = subprocess.run(
-        [sys.executable, "-c", _PROBE, name],
+        [sys.executable, "-c", _LIST_IMPORTS, name],
         env={**os.environ, "PYTHONPATH": paths},
         capture_output=True,
         text=True,

@@ -1,4 +1,10 @@
-"""Checks of a proxy with real sockets on loopback."""
+"""The conformance check for proxies, the plugins that relay a load balancer's traffic. It uses sockets on loopback.
+
+The author of a plugin calls `check_proxy` in a test. Each function below it checks one scenario, and the constants name
+the duties of `kubevip.abc.Proxy`. To "enter" and "leave" a listener is to enter and exit the context manager that
+`Proxy.serve` returns. A bound listener belongs to a virtual IP, and may listen only during a tenure (the period in
+which this node holds that address). An unbound listener listens all the time.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +43,7 @@ LEFT = "Proxy duty 2 (leaves when nothing listens and nothing is relayed; connec
 REFUSAL = "Proxy duty 3 (raises ProxyError naming address and port when the socket cannot be opened)"
 STANDBY = "SupportsStandby.stand_by (listens when it is told to, in a tenure, and not before)"
 BACKENDS = "Serving.set_backends (new connections go to the new backends)"
-RESTING = "Serving.set_backends (no new connections go to a backend of weight 0)"
+ZERO_WEIGHT = "Serving.set_backends (no new connections go to a backend of weight 0)"
 DRAINING = "Serving.set_backends (connections to removed backends drain)"
 
 LOOPBACK = IPv4Address("127.0.0.1")
@@ -52,7 +58,9 @@ ANSWERS_IN_A_ROW = 6
 
 
 @frozen(kw_only=True)
-class _Rig:
+class _Setup:
+    """The proxy under test and its settings, with the assertions that all scenarios use."""
+
     proxy: Proxy
     protocol: str
     options: object | None
@@ -137,31 +145,31 @@ async def check_proxy(
     """
     with plain_failures():
         async with make() as proxy, echo_backend("one", backend_host) as one, echo_backend("two", backend_host) as two:
-            rig = _Rig(proxy=proxy, protocol=protocol, options=options, obey_within_seconds=obey_within_seconds)
-            await _relay(rig, one, two)
-            await _reset_bound(rig, one)
-            await _drain_unbound(rig, one)
-            await _cut_drain(rig, one)
-            await _freebind(rig)
-            await _refuse_taken(rig)
-            await _refuse_ended(rig)
+            setup = _Setup(proxy=proxy, protocol=protocol, options=options, obey_within_seconds=obey_within_seconds)
+            await _relay(setup, one, two)
+            await _reset_bound(setup, one)
+            await _drain_unbound(setup, one)
+            await _cut_drain(setup, one)
+            await _freebind(setup)
+            await _refuse_taken(setup)
+            await _refuse_ended(setup)
             if isinstance(proxy, SupportsStandby):
-                await _stand_by(rig, proxy, one)
-                await _refuse_standby(rig, proxy)
+                await _stand_by(setup, proxy, one)
+                await _refuse_standby(setup, proxy)
 
 
 class _Service:
     """A listener that is served in a task of its own, so that it can be left while clients continue."""
 
-    def __init__(self, rig: _Rig, listener: Listener) -> None:
-        self._rig = rig
+    def __init__(self, setup: _Setup, listener: Listener) -> None:
+        self._setup = setup
         self._listener = listener
         self._leave = Event()
         self._left = Event()
 
     async def run(self, *, task_status: TaskStatus[Serving]) -> None:
         try:
-            async with self._rig.proxy.serve(self._listener, _ignore) as serving:
+            async with self._setup.proxy.serve(self._listener, _ignore) as serving:
                 task_status.started(serving)
                 await self._leave.wait()
         finally:
@@ -173,136 +181,141 @@ class _Service:
 
     async def leave(self) -> float:
         """Leave the listener; return how long that took, in seconds."""
-        asked = current_time()
+        began = current_time()
         self._leave.set()
         await self._left.wait()
-        return current_time() - asked
+        return current_time() - began
 
 
 @asynccontextmanager
-async def _served(rig: _Rig, listener: Listener) -> AsyncGenerator[tuple[Serving, _Service]]:
-    service = _Service(rig, listener)
+async def _served(setup: _Setup, listener: Listener) -> AsyncGenerator[tuple[Serving, _Service]]:
+    service = _Service(setup, listener)
     async with create_task_group() as tg:
         yield await tg.start(service.run), service
         service.start_leaving()
 
 
-async def _relay(rig: _Rig, one: EchoBackend, two: EchoBackend) -> None:
+async def _relay(setup: _Setup, one: EchoBackend, two: EchoBackend) -> None:
     """Listen on every address, change backends under load, have none and one again; then check the closed port."""
     port = free_port()
-    async with _served(rig, rig.listener(port, one.backend, address=None)) as (serving, _):
-        await rig.answers(port, "one", ENTERED)
-        async with rig.slow_request(one, port) as client:
+    async with _served(setup, setup.listener(port, one.backend, address=None)) as (serving, _):
+        await setup.answers(port, "one", ENTERED)
+        async with setup.slow_request(one, port) as client:
             serving.set_backends((evolve(one.backend, weight=0), two.backend))
-            await rig.answers(port, "two", RESTING)
+            await setup.answers(port, "two", ZERO_WEIGHT)
             serving.set_backends((two.backend,))
-            await rig.answers(port, "two", BACKENDS)
+            await setup.answers(port, "two", BACKENDS)
             one.go_on.set()
-            response = await client.answer(rig.obey_within_seconds)
+            response = await client.answer(setup.obey_within_seconds)
             require(response == "one", DRAINING, f"a request to the removed backend was answered by {response!r}")
         serving.set_backends(())
-        await rig.answers(port, "", BACKENDS)
+        await setup.answers(port, "", BACKENDS)
         serving.set_backends((one.backend,))
-        await rig.answers(port, "one", BACKENDS)
-    await rig.closed(port)
-    async with _served(rig, rig.listener(port, one.backend)):  # the port is free again
-        await rig.answers(port, "one", ENTERED)
-    await rig.closed(port)
+        await setup.answers(port, "one", BACKENDS)
+    await setup.closed(port)
+    async with _served(setup, setup.listener(port, one.backend)):  # the port is free again
+        await setup.answers(port, "one", ENTERED)
+    await setup.closed(port)
 
 
-async def _reset_bound(rig: _Rig, one: EchoBackend) -> None:
+async def _reset_bound(setup: _Setup, one: EchoBackend) -> None:
     """A bound listener ends its connections when it is left: clients must get a reset while the address is there."""
     port = free_port()
-    async with _served(rig, rig.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (_, service):
-        await rig.answers(port, "one", ENTERED)
-        async with rig.slow_request(one, port) as client:
+    async with _served(setup, setup.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (_, service):
+        await setup.answers(port, "one", ENTERED)
+        async with setup.slow_request(one, port) as client:
             took = await service.leave()
-            require(took <= rig.obey_within_seconds, LEFT, f"leaving a bound listener took {took:.2f} s")
-            await rig.closed(port)
-            response = await client.answer(rig.obey_within_seconds)
+            require(took <= setup.obey_within_seconds, LEFT, f"leaving a bound listener took {took:.2f} s")
+            await setup.closed(port)
+            response = await client.answer(setup.obey_within_seconds)
             require(
                 response == "", LEFT, f"a client of a bound listener that was left heard {response!r} instead of an end"
             )
 
 
-async def _drain_unbound(rig: _Rig, one: EchoBackend) -> None:
+async def _drain_unbound(setup: _Setup, one: EchoBackend) -> None:
     """An unbound listener lets open connections continue for a while, and accepts no new ones."""
     port = free_port()
-    async with _served(rig, rig.listener(port, one.backend, drain_seconds=60)) as (_, service):
-        async with rig.slow_request(one, port) as client:
+    async with _served(setup, setup.listener(port, one.backend, drain_seconds=60)) as (_, service):
+        async with setup.slow_request(one, port) as client:
             service.start_leaving()
-            await rig.closed(port, soon=True)
+            await setup.closed(port, soon=True)
             one.go_on.set()
-            response = await client.answer(rig.obey_within_seconds)
+            response = await client.answer(setup.obey_within_seconds)
             require(response == "one", LEFT, f"a request that was under way was answered by {response!r}, not drained")
         took = await service.leave()
-        require(took <= rig.obey_within_seconds, LEFT, f"it went on for {took:.2f} s after its last client had gone")
+        require(took <= setup.obey_within_seconds, LEFT, f"it went on for {took:.2f} s after its last client had gone")
 
 
-async def _cut_drain(rig: _Rig, one: EchoBackend) -> None:
+async def _cut_drain(setup: _Setup, one: EchoBackend) -> None:
     """`set_drain` overrides the listener's first drain time; connections that outlast it are reset."""
     port = free_port()
-    async with _served(rig, rig.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (serving, service):
-        async with rig.slow_request(one, port) as client:
+    async with _served(setup, setup.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (
+        serving,
+        service,
+    ):
+        async with setup.slow_request(one, port) as client:
             serving.set_drain(DRAIN_SECONDS)
             took = await service.leave()
             min_seconds = DRAIN_SECONDS / 2
-            max_seconds = DRAIN_SECONDS + rig.obey_within_seconds
+            max_seconds = DRAIN_SECONDS + setup.obey_within_seconds
             seen = f"set_drain({DRAIN_SECONDS:g}) with an open connection, and leaving took {took:.2f} s"
             require(min_seconds <= took <= max_seconds, LEFT, seen)
-            response = await client.answer(rig.obey_within_seconds)
+            response = await client.answer(setup.obey_within_seconds)
             require(response == "", LEFT, f"after the drain a client heard {response!r} instead of an end")
 
 
-async def _freebind(rig: _Rig) -> None:
+async def _freebind(setup: _Setup) -> None:
+    """A listener can be opened on an address that is not on the machine yet."""
     try:
-        async with rig.proxy.serve(
-            rig.listener(free_port(), address=NOWHERE, tenure=make_tenure(seconds=3600)), _ignore
+        async with setup.proxy.serve(
+            setup.listener(free_port(), address=NOWHERE, tenure=make_tenure(seconds=3600)), _ignore
         ):
             pass
     except ProxyError as error:
         raise AssertionError(f"{ENTERED}: {NOWHERE}, which is on no interface yet, was refused: {error}") from error
 
 
-async def _refuse_taken(rig: _Rig) -> None:
+async def _refuse_taken(setup: _Setup) -> None:
+    """A port that is in use is refused, with an error that names the address and the port."""
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port: int = other.getsockname()[1]
-        refusal = await _refusal(rig, rig.listener(port))
+        refusal = await _refusal(setup, setup.listener(port))
     require(refusal is not None, REFUSAL, f"127.0.0.1:{port} was entered although another process listens there")
     named = refusal is not None and "127.0.0.1" in refusal and str(port) in refusal
     require(named, REFUSAL, f"{refusal!r} does not name 127.0.0.1 and {port}")
 
 
-async def _refuse_ended(rig: _Rig) -> None:
+async def _refuse_ended(setup: _Setup) -> None:
     """A bound listener asks its tenure before it binds."""
     tenure = make_tenure()
     port = free_port()
     tenure.end()
-    refusal = await _refusal(rig, rig.listener(port, tenure=tenure))
+    refusal = await _refusal(setup, setup.listener(port, tenure=tenure))
     require(refusal is not None, ENTERED, "a listener was opened in a tenure that was over")
 
 
-async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None:
+async def _stand_by(setup: _Setup, proxy: SupportsStandby, one: EchoBackend) -> None:
     """A standby listens after each call of `listen`, and never in a tenure that is over."""
     port = free_port()
     over = make_tenure()
     over.end()
-    async with proxy.stand_by(rig.listener(port, one.backend), _ignore) as standby:
+    async with proxy.stand_by(setup.listener(port, one.backend), _ignore) as standby:
         for _ in range(2):
             require(not await _accepts(port), STANDBY, f"127.0.0.1:{port} accepts connections before it is to listen")
             standby.listen(make_tenure(seconds=3600))
             require(await _accepts(port), STANDBY, f"127.0.0.1:{port} refuses connections although it listens")
             standby.relay()
-            await rig.answers(port, "one", STANDBY)
-            async with rig.slow_request(one, port) as client:
-                asked = current_time()
+            await setup.answers(port, "one", STANDBY)
+            async with setup.slow_request(one, port) as client:
+                began = current_time()
                 await standby.close()
-                took = current_time() - asked
-                require(took <= rig.obey_within_seconds, LEFT, f"closing a listener on standby took {took:.2f} s")
-                await rig.closed(port)
-                response = await client.answer(rig.obey_within_seconds)
+                took = current_time() - began
+                require(took <= setup.obey_within_seconds, LEFT, f"closing a listener on standby took {took:.2f} s")
+                await setup.closed(port)
+                response = await client.answer(setup.obey_within_seconds)
                 require(
                     response == "", LEFT, f"a client of a listener that was closed heard {response!r} instead of an end"
                 )
@@ -314,16 +327,17 @@ async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None
             raise AssertionError(f"{STANDBY}: it listened in a tenure that was over")
         standby.listen(make_tenure(seconds=3600))
         standby.relay()
-    await rig.closed(port)
+    await setup.closed(port)
 
 
-async def _refuse_standby(rig: _Rig, proxy: SupportsStandby) -> None:
+async def _refuse_standby(setup: _Setup, proxy: SupportsStandby) -> None:
+    """A port that is in use is refused already when the listener is prepared."""
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port: int = other.getsockname()[1]
         try:
-            async with proxy.stand_by(rig.listener(port), _ignore):
+            async with proxy.stand_by(setup.listener(port), _ignore):
                 raise AssertionError(
                     f"{REFUSAL}: it went on standby for 127.0.0.1:{port}, where another process listens"
                 )
@@ -331,9 +345,10 @@ async def _refuse_standby(rig: _Rig, proxy: SupportsStandby) -> None:
             require(str(port) in str(error), REFUSAL, f"{str(error)!r} does not name {port}")
 
 
-async def _refusal(rig: _Rig, listener: Listener) -> str | None:
+async def _refusal(setup: _Setup, listener: Listener) -> str | None:
+    """Open and close a listener; return the message of its ProxyError, or None if it opened."""
     try:
-        async with rig.proxy.serve(listener, _ignore):
+        async with setup.proxy.serve(listener, _ignore):
             return None
     except ProxyError as error:
         return str(error)
