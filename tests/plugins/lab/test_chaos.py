@@ -121,7 +121,7 @@ def test_chaos_notices_a_page_that_no_backend_served(prepare_lock_subject, tmp_p
             (web,) = plan_balancers(plan(3))
             cluster.balancers = [evolve(web, backends=NODES)]
             cluster.wait_until_served()
-            return [find_unanswered(cluster.witness, [it], NODES) for it in (web, evolve(web, port=81))]
+            return [find_unanswered(cluster.monitor, [it], NODES) for it in (web, evolve(web, port=81))]
 
     wrong, closed = call(body)
 

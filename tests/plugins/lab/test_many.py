@@ -113,7 +113,7 @@ def test_client_takes_no_silence_from_another_part() -> None:
             with open_pinger(client, ADDRESSES) as pinger:
                 change("add", old, ADDRESSES)
                 assert pinger.pump(20.0, lambda: not pinger.outages.due)
-                pinger.watch_over(pinger.holders[0], may_be_in_parts=True)
+                pinger.watch_over(pinger.holders[0], may_move_in_batches=True)
                 for part in (ADDRESSES[::2], ADDRESSES[1::2]):
                     pinger.pump(0.5)
                     change("del", old, part)

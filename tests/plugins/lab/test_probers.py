@@ -27,7 +27,7 @@ class Nobody:
         self.wait(seconds)
         return [], [], []
 
-    def ask(self, number):
+    def send_probe(self, number):
         self.asked_at.append(self.now)
 
     def read_answers(self, ahead):
@@ -59,10 +59,10 @@ def test_http_prober_waits_for_no_handshake(monkeypatch) -> None:
         sender_id = probes.HttpSender(*server.getsockname(), Nobody())
         try:
             for number in range(PROBES):
-                sender_id.ask(number)
+                sender_id.send_probe(number)
             assert sender_id._connecting
-            assert len(sender_id._connecting) + len(sender_id._asked) == PROBES
+            assert len(sender_id._connecting) + len(sender_id._awaiting_reply) == PROBES
         finally:
             sender_id.epoll.close()
-            for _, _, connection in (*sender_id._connecting.values(), *sender_id._asked.values()):
+            for _, _, connection in (*sender_id._connecting.values(), *sender_id._awaiting_reply.values()):
                 connection.close()

@@ -1,1 +1,1 @@
-"""A network of hosts in namespaces on one machine: demonstration, faults, measurements."""
+"""`kubevip lab`: runs a kubevip cluster in network namespaces on one machine, injects faults and measures failovers."""

@@ -1,1 +1,1 @@
-"""`kubevip lab chaos`: applies random faults and maintenance, and tracks the holders of each address."""
+"""`kubevip lab chaos`: applies random faults and maintenance to a test cluster, and checks that it keeps serving."""

@@ -1,7 +1,8 @@
-"""What operators do to a cluster, each with the steps that the manual gives.
+"""The maintenance actions of `kubevip lab chaos`, such as drain, reboot and upgrade, with the steps of the manual.
 
-An action begins with a cluster in which all members take part. It checks the service wherever the manual promises
-one, and raises a `KubevipError` if a step fails. The caller checks the result of the last step.
+Each action gets the test cluster, in which all members are ready, and a `Round`, which names the nodes and the virtual
+IP to act on. The holder is the node that has that virtual IP. An action checks the service wherever the manual promises
+no outage, and raises a `KubevipError` if a step fails. The caller checks the result of the last step.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ def promises_no_refusal(cluster: Cluster, action: str) -> bool:
 
 
 def move_address(cluster: Cluster, address: int, node: str) -> None:
-    """Make a node the holder of the virtual IP with this number. VRRP has no command for that: the others drain."""
-    vip = cluster.witness.vips[address]
-    holders = cluster.witness.find_holders(vip)
+    """Make `node` the holder of the virtual IP with this index. VRRP has no such command, so the other nodes drain."""
+    vip = cluster.monitor.vips[address]
+    holders = cluster.monitor.find_holders(vip)
     if holders == [node]:
         return
     others = cluster.list_others([node])
@@ -45,75 +46,76 @@ def move_address(cluster: Cluster, address: int, node: str) -> None:
             cluster.run(other, "drain")
     else:
         cluster.run_until_accepted((holders or others)[0], "move", cluster.name_group(address), node)
-    cluster.wait_for(lambda: "" if cluster.witness.find_holders(vip) == [node] else f"{node} does not answer for {vip}")
+    cluster.wait_for(lambda: "" if cluster.monitor.find_holders(vip) == [node] else f"{node} does not answer for {vip}")
     cluster.wait_until_served()
     if is_vrrp:
         for other in others:
             cluster.run(other, "drain", "--undo")
 
 
-def _move(cluster: Cluster, this: Round) -> None:
-    move_address(cluster, this.address, this.nodes[0])
+def _move(cluster: Cluster, planned: Round) -> None:
+    move_address(cluster, planned.address, planned.nodes[0])
 
 
-def _fail_over(cluster: Cluster, this: Round) -> None:
+def _fail_over(cluster: Cluster, planned: Round) -> None:
     """Prove that each member can hold, and that the other members have a quorum without it."""
-    for node in this.nodes:
-        move_address(cluster, this.address, node)
+    for node in planned.nodes:
+        move_address(cluster, planned.address, node)
         cluster.power_off([node])
         cluster.wait_until_served(without=[node])
         cluster.power_on([node])
         cluster.wait_until_ready()
 
 
-def _drain(cluster: Cluster, this: Round) -> None:
-    cluster.run(this.nodes[0], "drain")
-    cluster.wait_until_served(without=this.nodes)
-    cluster.run(this.nodes[0], "drain", "--undo")
+def _drain(cluster: Cluster, planned: Round) -> None:
+    cluster.run(planned.nodes[0], "drain")
+    cluster.wait_until_served(without=planned.nodes)
+    cluster.run(planned.nodes[0], "drain", "--undo")
 
 
-def _restart(cluster: Cluster, this: Round) -> None:
-    cluster.stop(this.nodes)
-    cluster.wait_until_served(without=this.nodes)
-    cluster.start(this.nodes)
+def _restart(cluster: Cluster, planned: Round) -> None:
+    cluster.stop(planned.nodes)
+    cluster.wait_until_served(without=planned.nodes)
+    cluster.start(planned.nodes)
 
 
-def _reboot(cluster: Cluster, this: Round) -> None:
-    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
-    cluster.power_on(this.nodes)
+def _reboot(cluster: Cluster, planned: Round) -> None:
+    cluster.power_off(planned.nodes, is_abrupt=planned.is_abrupt)
+    cluster.power_on(planned.nodes)
 
 
-def _edit(cluster: Cluster, this: Round) -> None:
-    edited = plan_edit(cluster.plan, this.number, this.address)
+def _edit(cluster: Cluster, planned: Round) -> None:
+    edited = plan_edit(cluster.plan, planned.number, planned.address)
     cluster.report_line(f"writing {edited.write(cluster.plan)}")
     cluster.balancers = [*(it for it in cluster.balancers if it.name != edited.name), edited]
     cluster.write_files()
 
 
-def _reload(cluster: Cluster, this: Round) -> None:
-    _edit(cluster, this)
-    for node in this.nodes:
+def _reload(cluster: Cluster, planned: Round) -> None:
+    _edit(cluster, planned)
+    for node in planned.nodes:
         cluster.run(node, "reload")
 
 
-def _flush(cluster: Cluster, this: Round) -> None:
+def _flush(cluster: Cluster, planned: Round) -> None:
+    """Flush a node's firewall, and wait until kubevip has written its rules again."""
     network = cluster.lab.network
-    node = this.nodes[0]
+    node = planned.nodes[0]
     cluster.report_line(f"flushing the firewall of {node}")
     network.flush_firewall(node)
     cluster.wait_for(lambda: "" if network.has_firewall(node) else f"{node} has not written its tables again")
 
 
-def _delete_interface(cluster: Cluster, this: Round) -> None:
+def _delete_interface(cluster: Cluster, planned: Round) -> None:
     """Delete and recreate each interface. Losing the second makes a node unfit; losing the first also isolates it."""
     network = cluster.lab.network
-    node = this.nodes[0]
+    node = planned.nodes[0]
     for device in (SECOND_DEVICE, DEVICE):
-        if this.is_holder:
-            move_address(cluster, this.address, node)
+        if planned.is_holder:
+            move_address(cluster, planned.address, node)
         cluster.report_line(f"deleting the interface {device} of {node}")
         network.delete_device(node, device)
-        cluster.wait_until_served(without=this.nodes)
+        cluster.wait_until_served(without=planned.nodes)
         cluster.report_line(f"creating the interface {device} of {node} again")
         if device == DEVICE:
             network.plug(network.hosts[node])
@@ -122,39 +124,39 @@ def _delete_interface(cluster: Cluster, this: Round) -> None:
         cluster.wait_until_ready()
 
 
-def _change_addresses(cluster: Cluster, this: Round) -> None:
+def _change_addresses(cluster: Cluster, planned: Round) -> None:
     network = cluster.lab.network
-    cluster.stop(this.nodes)
-    for node in this.nodes:
+    cluster.stop(planned.nodes)
+    for node in planned.nodes:
         address = other_address(network.hosts[node].address)
         cluster.report_line(f"{node} gets the address {address}")
         cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: address})
         network.delete_device(node)
         network.plug(evolve(network.hosts[node], address=address))
     cluster.write_files()
-    cluster.start(this.nodes)
+    cluster.start(planned.nodes)
     _wait_for_member_list(cluster)
 
 
-def _add(cluster: Cluster, this: Round) -> None:
-    node = this.nodes[0]
-    asked = cluster.members[0]
+def _add(cluster: Cluster, planned: Round) -> None:
+    node = planned.nodes[0]
+    via_node = cluster.members[0]
     cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: cluster.lab.network.hosts[node].address})
     cluster.setup.add_keys(node)
     cluster.setup.write_file(cluster.plan, node)
     cluster.install(node)
     cluster.power_on([node])
     if cluster.setup.election == "raft":
-        _add_to_raft(cluster, asked, node)
+        _add_to_raft(cluster, via_node, node)
     cluster.write_files()
     _wait_for_member_list(cluster)
 
 
-def _remove(cluster: Cluster, this: Round) -> None:
-    node = this.nodes[0]
+def _remove(cluster: Cluster, planned: Round) -> None:
+    node = planned.nodes[0]
     if cluster.setup.election == "raft":
         cluster.run_until_accepted(cluster.members[0], "raft", "remove", node)
-        cluster.wait_until_served(without=this.nodes)
+        cluster.wait_until_served(without=planned.nodes)
     cluster.power_off([node], is_abrupt=False)
     cluster.erase_disks([node])
     del cluster.kubevip.daemons[node]
@@ -164,35 +166,36 @@ def _remove(cluster: Cluster, this: Round) -> None:
     _wait_for_member_list(cluster)
 
 
-def _reinstall(cluster: Cluster, this: Round, *, is_new_hardware: bool = False) -> None:
+def _reinstall(cluster: Cluster, planned: Round, *, is_new_hardware: bool = False) -> None:
     """Give a machine an empty disk. With new hardware the operator runs `raft replace`, needed or not."""
     network = cluster.lab.network
-    node = this.nodes[0]
-    cluster.power_off([node], is_abrupt=this.is_abrupt)
-    cluster.wait_until_served(without=this.nodes)
+    node = planned.nodes[0]
+    cluster.power_off([node], is_abrupt=planned.is_abrupt)
+    cluster.wait_until_served(without=planned.nodes)
     cluster.erase_disks([node])
     if is_new_hardware:
         host = network.hosts[node]
         network.delete_device(node)
-        network.plug(evolve(host, mac=f"02:{this.number % 256:02x}{host.mac[5:]}"))
+        network.plug(evolve(host, mac=f"02:{planned.number % 256:02x}{host.mac[5:]}"))
     cluster.power_on([node])
     if cluster.setup.election == "raft" and (is_new_hardware or not _rejoins_by_itself(cluster)):
         cluster.run_until_accepted(cluster.list_others([node])[0], "raft", "replace", node)
 
 
-def _reinstall_quorum(cluster: Cluster, this: Round) -> None:
-    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
-    cluster.erase_disks(this.nodes)
-    cluster.power_on(this.nodes)
+def _reinstall_quorum(cluster: Cluster, planned: Round) -> None:
+    """Give so many members an empty disk that the cluster loses its quorum, and then repair the cluster."""
+    cluster.power_off(planned.nodes, is_abrupt=planned.is_abrupt)
+    cluster.erase_disks(planned.nodes)
+    cluster.power_on(planned.nodes)
     if cluster.setup.election == "raft" and not _rejoins_by_itself(cluster):
-        cluster.power_off(this.nodes, is_abrupt=False)
-        _recover_without(cluster, this.nodes)
+        cluster.power_off(planned.nodes, is_abrupt=False)
+        _recover_without(cluster, planned.nodes)
 
 
-def _recover(cluster: Cluster, this: Round) -> None:
-    cluster.power_off(this.nodes, is_abrupt=this.is_abrupt)
-    cluster.erase_disks(this.nodes)
-    _recover_without(cluster, this.nodes)
+def _recover(cluster: Cluster, planned: Round) -> None:
+    cluster.power_off(planned.nodes, is_abrupt=planned.is_abrupt)
+    cluster.erase_disks(planned.nodes)
+    _recover_without(cluster, planned.nodes)
 
 
 def _recover_without(cluster: Cluster, lost: Sequence[str]) -> None:
@@ -209,9 +212,9 @@ def _recover_without(cluster: Cluster, lost: Sequence[str]) -> None:
     _wait_for_member_list(cluster)
 
 
-def _change_version(cluster: Cluster, this: Round) -> None:
+def _change_version(cluster: Cluster, planned: Round) -> None:
     """Upgrade or roll back the nodes one at a time."""
-    for node in this.nodes:
+    for node in planned.nodes:
         cluster.upgraded ^= {node}
         cluster.install(node)
         if cluster.setup.election in _HOT_UPGRADE:
@@ -222,8 +225,8 @@ def _change_version(cluster: Cluster, this: Round) -> None:
         cluster.wait_until_ready()
 
 
-def _add_to_raft(cluster: Cluster, asked: str, node: str) -> None:
-    cluster.run_until_accepted(asked, "raft", "add", node, "--address", str(cluster.plan.nodes[node]))
+def _add_to_raft(cluster: Cluster, via_node: str, node: str) -> None:
+    cluster.run_until_accepted(via_node, "raft", "add", node, "--address", str(cluster.plan.nodes[node]))
 
 
 def _rejoins_by_itself(cluster: Cluster) -> bool:

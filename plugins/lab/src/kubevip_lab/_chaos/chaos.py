@@ -1,7 +1,8 @@
-"""`kubevip lab chaos`: rounds of random faults and maintenance.
+"""Runs `kubevip lab chaos`: rounds of random faults and maintenance on a test cluster in network namespaces.
 
-Two nodes must never hold an address at one instant. After each round one node must answer for each address, and each
-load balancer must serve. The run ends with the first round that fails, because the later rounds need a whole cluster.
+An ARP monitor checks all the time that no two nodes hold the same virtual IP. After each round, one node must answer
+for each address, and each load balancer must serve. The run ends with the first round that fails, because the later
+rounds need a healthy cluster.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from kubevip_lab._chaos.rounds import Round
 from kubevip_lab._chaos.timetable import open_timetable
 from kubevip_lab._network.lab import VIP, VIP_PORT
 from kubevip_lab._programs.record import REFUSED
+from kubevip_lab._watch.arp_monitor import INTERVAL_SECONDS, open_arp_monitor
 from kubevip_lab._watch.measure import longest_silence
 from kubevip_lab._watch.watch import Prober
-from kubevip_lab._watch.witness import INTERVAL_SECONDS, open_witness
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
@@ -52,21 +53,21 @@ def open_chaos(
     client = Prober(interval=interval * _CLIENT_EVERY)
     with (
         (directory / "rounds.log").open("w", buffering=1) as log,
-        open_witness(lab, vips, interval=interval) as witness,
-        witness.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
+        open_arp_monitor(lab, vips, interval=interval) as monitor,
+        monitor.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
     ):
 
         def report_line(text: str) -> None:
             show.report_progress(text)
             log.write(f"{datetime.now(UTC).isoformat(timespec='milliseconds')} {text}\n")
 
-        cluster = Cluster(lab, plan, witness, plan_balancers(plan), timeout, lambda text: report_line(f"  {text}"))
+        cluster = Cluster(lab, plan, monitor, plan_balancers(plan), timeout, lambda text: report_line(f"  {text}"))
         report_line("waiting until every address is held and all nodes are ready")
         try:
             cluster.wait_until_ready()
         except KubevipError as error:
             raise KubevipError(f"the nodes were not ready: {error}") from None
-        witness.begin()
+        monitor.begin()
         yield Chaos(cluster, client, directory, cluster.members, report_line)
 
 
@@ -82,7 +83,7 @@ class Chaos:
     _start: float = field(factory=monotonic)
     _outcomes: list[Outcome] = field(factory=list[Outcome])
     _steps: list[Step] = field(factory=list["Step"])
-    _ended: list[str] = field(factory=list[str])
+    _ended: list[str] = field(factory=list[str])  # messages about daemons that exited unexpectedly
     _recovery_seconds: float = 0.0
 
     def play(self, rounds: Iterable[Round], seconds: float, *, ends_with_failover: bool = False) -> None:
@@ -90,8 +91,8 @@ class Chaos:
 
         :param ends_with_failover: add a final round that proves that each member can hold an address.
         """
-        for this in rounds:
-            if not self._play_round(this):
+        for planned in rounds:
+            if not self._play_round(planned):
                 return
             if monotonic() - self._start >= seconds:
                 break
@@ -100,38 +101,38 @@ class Chaos:
 
     def report(self, seed: int) -> ChaosReport:
         """Return the results so far."""
-        witness = self.cluster.witness
+        monitor = self.cluster.monitor
         return ChaosReport(
             subject=self.cluster.lab.subject.name,
             nodes=self.first_members,
-            addresses=tuple(str(vip) for vip in witness.vips),
+            addresses=tuple(str(vip) for vip in monitor.vips),
             seed=seed,
             start=self._start,
             end=monotonic(),
             steps=tuple(self._steps),
             rounds=tuple(self._outcomes),
-            stretches=tuple(witness.stretches()),
-            overlaps=tuple(witness.overlaps()),
+            stretches=tuple(monitor.stretches()),
+            overlaps=tuple(monitor.overlaps()),
             trouble=next((f"{it.round}: {it.failure}" for it in self._outcomes if it.failure), ""),
             recovery_seconds=self._recovery_seconds,
             ended=tuple(self._ended),
-            late_seconds=witness.late_seconds,
+            late_seconds=monitor.late_seconds,
         )
 
-    def _play_round(self, this: Round) -> bool:
+    def _play_round(self, planned: Round) -> bool:
         """Carry out a round and check its result; return whether it passed."""
-        self.report_line(str(this))
+        self.report_line(str(planned))
         start = monotonic()
         self.client.forget(start)
-        failure = self._carry_out(this)
+        failure = self._carry_out(planned)
         end = monotonic()
         refused = sum(it.sent >= start for it in self.client.since(start, REFUSED))
-        if not failure and refused and promises_no_refusal(self.cluster, this.action):
+        if not failure and refused and promises_no_refusal(self.cluster, planned.action):
             failure = f"{refused} connections to {VIP}:{VIP_PORT} were refused or reset"
-        for overlap in self.cluster.witness.overlaps()[:1]:
+        for overlap in self.cluster.monitor.overlaps()[:1]:
             failure = f"{' and '.join(overlap.hosts)} held {overlap.address} at the same time"
         outcome = Outcome(
-            round=this,
+            round=planned,
             at=start - self._start,
             seconds=end - start,
             outage_seconds=longest_silence(self.client.since(start), start, end).seconds,
@@ -144,16 +145,16 @@ class Chaos:
             self._save_statuses()
         return not failure
 
-    def _carry_out(self, this: Round) -> str:
+    def _carry_out(self, planned: Round) -> str:
         """Return why the round failed, or ""."""
         cluster = self.cluster
         try:
-            if this.is_holder:
-                move_address(cluster, this.address, this.nodes[0])
-            if this.action == "faults":
-                self._inject_faults(this)
+            if planned.is_holder:
+                move_address(cluster, planned.address, planned.nodes[0])
+            if planned.action == "faults":
+                self._inject_faults(planned)
             else:
-                ACTIONS[this.action](cluster, this)
+                ACTIONS[planned.action](cluster, planned)
         except KubevipError as error:
             unanswered = cluster.find_unanswered()
             return str(error) if unanswered in str(error) else f"{error}; {unanswered}"
@@ -166,13 +167,13 @@ class Chaos:
             self._recovery_seconds = monotonic() - repaired
         return ""
 
-    def _inject_faults(self, this: Round) -> None:
+    def _inject_faults(self, planned: Round) -> None:
         offset = monotonic() - self._start
-        for step in this.steps:
+        for step in planned.steps:
             until = None if step.until is None else step.until + offset
             self._steps.append(evolve(step, at=step.at + offset, until=until))
-        with open_timetable(self.cluster.lab, self.cluster.witness, self.cluster.report_line) as timetable:
-            timetable.carry_out(this.steps)
+        with open_timetable(self.cluster.lab, self.cluster.monitor, self.cluster.report_line) as timetable:
+            timetable.carry_out(planned.steps)
         self._ended += timetable.ended
         if timetable.ended:
             raise KubevipError(timetable.ended[0])

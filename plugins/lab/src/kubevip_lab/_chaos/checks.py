@@ -1,4 +1,8 @@
-"""Checks from the client's side which node answers for each address, and whether each load balancer works."""
+"""Plans the load balancers of `kubevip lab chaos`, and checks from the client's side that the cluster serves.
+
+The cluster serves if exactly one node answers ARP for each virtual IP, and each load balancer returns a page from one
+of its backends. A `Plan` describes the hosts and addresses of the test network.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ if TYPE_CHECKING:
 
     from kubevip_lab._network.host import Host
     from kubevip_lab._network.lab import Plan
-    from kubevip_lab._watch.witness import Witness
+    from kubevip_lab._watch.arp_monitor import ArpMonitor
 
 _KINDS = ("type: tcp", "type: http", "type: tcp, proxy: nft")
 _REQUEST = b"GET / HTTP/1.1\r\nHost: lab\r\nConnection: close\r\n\r\n"
@@ -25,11 +29,11 @@ _REQUEST_SECONDS = 1.0
 
 @frozen(kw_only=True)
 class Balancer:
-    """A load balancer on the virtual IP with the number `address`, from 0. `kind` has its keys `type` and `proxy`."""
+    """A load balancer of the test cluster."""
 
     name: str
-    kind: str
-    address: int
+    kind: str  # its keys `type` and `proxy`, as YAML
+    address: int  # the index of its virtual IP, from 0
     port: int
     backends: tuple[str, ...]
 
@@ -66,19 +70,19 @@ def plan_edit(plan: Plan, number: int, address: int) -> Balancer:
     )
 
 
-def find_unanswered(witness: Witness, balancers: Iterable[Balancer], nodes: Collection[str]) -> str:
+def find_unanswered(monitor: ArpMonitor, balancers: Iterable[Balancer], nodes: Collection[str]) -> str:
     """Return what does not answer; "" if one of `nodes` answers for each address, and each load balancer serves."""
-    for vip in witness.vips:
-        holders = witness.find_holders(vip)
+    for vip in monitor.vips:
+        holders = monitor.find_holders(vip)
         if not holders:
             return f"no node answers for {vip}"
         if len(holders) > 1 or holders[0] not in nodes:
             return f"{vip} is held by {' and '.join(holders)}, and should be held by one of {', '.join(nodes)}"
     for balancer in balancers:
-        vip = witness.vips[balancer.address]
+        vip = monitor.vips[balancer.address]
         what = f"load balancer {balancer.name} on {vip}:{balancer.port}"
         try:
-            backend = _request_page(witness.lab.client, vip, balancer.port)
+            backend = _request_page(monitor.lab.client, vip, balancer.port)
         except OSError as error:
             return f"{what} does not answer: {error.strerror or error}"
         if backend not in balancer.backends:

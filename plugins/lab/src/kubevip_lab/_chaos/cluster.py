@@ -1,6 +1,7 @@
-"""Operates the lab's machines as an administrator would: power, disks, configuration and commands.
+"""Operates the machines of `kubevip lab chaos` as an administrator would: power, disks, configuration and commands.
 
-All waiting goes through the witness, so that the detection of split brain never pauses.
+Each machine is a network namespace. All waiting goes through the ARP monitor, which records who answers for each
+virtual IP, so that the detection of split brain never pauses.
 """
 
 from __future__ import annotations
@@ -25,12 +26,13 @@ if TYPE_CHECKING:
     from kubevip_lab._chaos.checks import Balancer
     from kubevip_lab._network.lab import Lab, Plan
     from kubevip_lab._subjects.kubevip import Setup
-    from kubevip_lab._watch.witness import Witness
+    from kubevip_lab._watch.arp_monitor import ArpMonitor
 
 _STOP_SECONDS = 15.0  # TimeoutStopSec of the unit
 _COMMAND_SECONDS = 120.0  # longer than any command waits by itself
 _RETRY_SECONDS = 1.0
-# An upgrade gets a promise of up to 49 s. A failover or a start has to wait for its end.
+#: During an upgrade, the raft voters promise to support the holder for up to 49 s. A failover or a start has to wait
+#: until that promise has expired.
 _UPGRADE_PROMISE_SECONDS = 49.0
 
 
@@ -44,10 +46,10 @@ class Cluster:
 
     lab: Lab
     plan: Plan
-    witness: Witness
+    monitor: ArpMonitor
     balancers: list[Balancer]
     timeout: float
-    report_line: Callable[[str], None]
+    report_line: Callable[[str], None]  # prints a line of progress
     upgraded: set[str] = field(factory=set[str])
     _promised_until: float = 0.0
 
@@ -58,7 +60,7 @@ class Cluster:
 
     @property
     def kubevip(self) -> Kubevip:
-        """The subject. Only random faults work with another program."""
+        """The kubevip daemons under test. Every action except the random faults needs kubevip."""
         assert isinstance(self.lab.subject, Kubevip)
         return self.lab.subject
 
@@ -84,18 +86,18 @@ class Cluster:
         """Wait until `find_obstacle` returns ""."""
         seconds = self._choose_timeout()
         end = monotonic() + seconds
-        self.witness.watch_holders(0.0)
+        self.monitor.watch_holders(0.0)
         while obstacle := find_obstacle():
             if monotonic() > end:
                 raise KubevipError(f"after {seconds:g} s, {obstacle}")
-            self.witness.watch_holders(0.25)
+            self.monitor.watch_holders(0.25)
 
     def _choose_timeout(self) -> float:
         return self.timeout + (_UPGRADE_PROMISE_SECONDS if monotonic() < self._promised_until else 0.0)
 
     def find_unanswered(self, without: Collection[str] = ()) -> str:
         """Return what does not answer, or which address a node of `without` holds; "" if there is no problem."""
-        return find_unanswered(self.witness, self.balancers, self.list_others(without))
+        return find_unanswered(self.monitor, self.balancers, self.list_others(without))
 
     def wait_until_served(self, without: Collection[str] = ()) -> None:
         """Wait until each address and each load balancer answers, on another member than those of `without`."""
@@ -107,7 +109,8 @@ class Cluster:
 
     def run(self, node: str, *words: str) -> None:
         """Run a command of kubevip on a machine, once."""
-        if error := self._try_command(node, words):
+        error = self._try_command(node, words)
+        if error:
             raise KubevipError(error)
 
     def run_until_accepted(self, node: str, *words: str) -> None:
@@ -116,7 +119,7 @@ class Cluster:
         while error := self._try_command(node, words):
             if monotonic() > end:
                 raise KubevipError(error)
-            self.witness.watch_holders(_RETRY_SECONDS)
+            self.monitor.watch_holders(_RETRY_SECONDS)
 
     def upgrade(self, node: str) -> None:
         """Hot-upgrade a machine's running daemon to the version that is now installed there."""
@@ -132,7 +135,7 @@ class Cluster:
             process = self.lab.network.hosts[node].start(
                 arguments, output=output, environment=self.setup.make_environment(node)
             )
-            self.witness.watch_holders(_COMMAND_SECONDS, lambda: process.poll() is not None)
+            self.monitor.watch_holders(_COMMAND_SECONDS, lambda: process.poll() is not None)
             process.kill()
             status = process.wait()
             output.seek(0)
@@ -174,7 +177,7 @@ class Cluster:
         self.report_line(f"stopping {' '.join(nodes)}")
         daemons = {node: self.kubevip.daemons[node] for node in nodes}
         send(filter(None, (daemon.pid for daemon in daemons.values())), signal.SIGTERM)
-        self.witness.watch_holders(_STOP_SECONDS, lambda: all(daemon.pid is None for daemon in daemons.values()))
+        self.monitor.watch_holders(_STOP_SECONDS, lambda: all(daemon.pid is None for daemon in daemons.values()))
         for node, daemon in daemons.items():
             if daemon.exit_status is None:
                 raise KubevipError(f"{node} did not stop within {_STOP_SECONDS:g} s")

@@ -1,4 +1,8 @@
-"""The report of `lab chaos`: the verdict, the figures, and a picture of each address's holders. Does no I/O."""
+"""The report of `kubevip lab chaos`, which tests a cluster with rounds of random faults and maintenance. Does no I/O.
+
+The report exists as text, as JSON and as an SVG timeline. A `Stretch` is a period in which one node held a virtual IP.
+An `Overlap` is a period in which two nodes held it (split brain). A `Step` is one injected fault.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +81,7 @@ class ChaosReport(Result):
     random faults, or ignored SIGTERM.
     """
 
-    subject: str
+    subject: str  # the name of the program under test
     nodes: tuple[str, ...]
     addresses: tuple[str, ...]
     seed: int
@@ -89,7 +93,7 @@ class ChaosReport(Result):
     trouble: str
     recovery_seconds: float
     ended: tuple[str, ...]
-    late_seconds: float
+    late_seconds: float  # the longest delay of the prober itself
     rounds: tuple[Outcome, ...] = ()
 
     @property
@@ -127,10 +131,10 @@ class ChaosReport(Result):
         """Yield the lines of a summary for people."""
         yield f"{len(self.rounds)} rounds with {len(self.steps)} faults in {self.seconds:.0f} s, seed {self.seed}"
         for address in self.addresses:
-            about = self._summarize_address(address)
+            summary = self._summarize_address(address)
             yield (
-                f"{address}: changed its holder {about['holders']} times; no node held it for"
-                f" {about['unheld_percent']} % of the time, for {about['longest_ms']} ms at most"
+                f"{address}: changed its holder {summary['holders']} times; no node held it for"
+                f" {summary['unheld_percent']} % of the time, for {summary['longest_ms']} ms at most"
             )
         for each in self.overlaps:
             at = each.start - self.start
@@ -148,9 +152,9 @@ class ChaosReport(Result):
         )
 
     def _summarize_address(self, address: str) -> dict[str, object]:
-        mine = [each for each in self.stretches if each.address == address]
-        longest, total = longest_gap(mine, address, self.start, self.end)
-        hosts = [each.host for each in sorted(mine, key=lambda each: each.start)]
+        stretches = [each for each in self.stretches if each.address == address]
+        longest, total = longest_gap(stretches, address, self.start, self.end)
+        hosts = [each.host for each in sorted(stretches, key=lambda each: each.start)]
         return {
             "address": address,
             "holders": sum(before != after for before, after in pairwise(hosts)),
@@ -179,12 +183,12 @@ class ChaosReport(Result):
             for each in self.stretches
             if (each.address, each.host) == (address, node)
         ]
-        twice = [
+        overlapping = [
             Bar(start=each.start - self.start, end=each.end - self.start, colour=_RED, text=" and ".join(each.hosts))
             for each in self.overlaps
             if each.address == address and node in each.hosts
         ]
-        return Row(label=node, bars=(*held, *twice))
+        return Row(label=node, bars=(*held, *overlapping))
 
     def _round_row(self, action: str) -> Row:
         bars = [

@@ -1,7 +1,8 @@
-"""Plans the rounds of a run: which action is applied to which nodes. The same seed gives the same rounds.
+"""Plans the rounds of `kubevip lab chaos`: which fault or maintenance action is applied to which nodes.
 
 The actions are shuffled like a deck of cards, and the whole deck is played before the next shuffle. So every action
-occurs within a few minutes. The plan does not depend on how the nodes behaved in earlier rounds.
+occurs within a few minutes. The same seed gives the same rounds, because the plan does not depend on how the nodes
+behaved in earlier rounds. The holder is the node that has a virtual IP.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ FAULT_SECONDS = 8.0
 
 _MIN_MEMBERS = 3  # raft refuses a file with two members
 _COPIES = {"faults": 3, "failover": 2}  # in the deck; every other action is in it once
-_OF_ALL_MEMBERS = ("faults", "failover", "edit", "reload", "reboot")
-_STOPPING = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot")
-_OF_A_HOLDER = ("restart", "reinstall", "replace", "remove", "drain", "flush", "delete-interface")
+_ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "reload", "reboot")
+_ACTIONS_THAT_POWER_OFF = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot")
+_ACTIONS_ON_A_HOLDER = ("restart", "reinstall", "replace", "remove", "drain", "flush", "delete-interface")
 _VRRP_LACKS = ("move", *PARTITIONS)  # VRRP has no such command, and promises nothing in a partition
 
 
@@ -67,9 +68,9 @@ def plan_rounds(
         yield planner.plan(next(numbers), "faults")
     while any(planner.find_candidates(action) for action in deck):
         random.shuffle(deck)
-        left = [*deck]
-        while action := next(filter(planner.find_candidates, left), None):  # a rollback waits for an upgrade
-            left.remove(action)
+        remaining = [*deck]
+        while action := next(filter(planner.find_candidates, remaining), None):  # a rollback waits for an upgrade
+            remaining.remove(action)
             yield planner.plan(next(numbers), action)
 
 
@@ -106,8 +107,8 @@ class _Planner:
             action=action,
             nodes=nodes,
             address=self.random.randrange(self.addresses),
-            is_holder=action in _OF_A_HOLDER and self._toss_coin(),
-            is_abrupt=action in _STOPPING and self._toss_coin(),
+            is_holder=action in _ACTIONS_ON_A_HOLDER and self._toss_coin(),
+            is_abrupt=action in _ACTIONS_THAT_POWER_OFF and self._toss_coin(),
             steps=self._choose_faults() if action == "faults" else (),
         )
         if action == "add":
@@ -122,7 +123,7 @@ class _Planner:
 
     def _choose_nodes(self, action: str) -> tuple[str, ...]:
         candidates = self.find_candidates(action)
-        if action in _OF_ALL_MEMBERS:
+        if action in _ACTIONS_ON_ALL_MEMBERS:
             size = len(candidates)
         elif action in ("recover", "reinstall-quorum"):
             size = (len(candidates) + 1) // 2  # the smallest loss that leaves no quorum

@@ -1,4 +1,4 @@
-"""Generates a schedule of random faults. The same seed gives the same schedule. Does no I/O.
+"""Generates the random faults of `kubevip lab chaos`. The same seed gives the same schedule. Does no I/O.
 
 Faults may overlap. They can hit several nodes at once, even a majority. A node's processes and its link fail
 independently, and a new fault can begin during the repair of another. There are two exceptions: processes that are
@@ -15,6 +15,7 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+#: The relative frequency of each fault.
 _WEIGHTS = {
     "term": 2,
     "kill": 2,
@@ -26,16 +27,16 @@ _WEIGHTS = {
     "poweroff": 2,
     "move": 3,
 }
-_LAYERS = {
+_FAULTS_BY_TARGET = {
     "processes": ("term", "kill", "killall", "freeze", "poweroff"),
     "link": ("cut", "partition", "oneway", "poweroff"),
 }
 PARTITIONS = ("partition", "oneway")
 _REPAIR_THEMSELVES = ("kill", "move")
 _PAUSE_SECONDS = 0.5  # mean time between attempts; an attempt on a busy node is skipped
-_SHORTEST_SECONDS = 0.05
-_LONGEST_SECONDS = 5.0
-_BACK_SECONDS = 0.3  # a repaired node may be hit again this soon, while it is still joining
+_MIN_FAULT_SECONDS = 0.05
+_MAX_FAULT_SECONDS = 5.0
+_COOLDOWN_SECONDS = 0.3  # a repaired node may be hit again this soon, while it is still joining
 
 
 @frozen(kw_only=True)
@@ -53,11 +54,11 @@ class Step:
     until: float | None = None
 
     def __str__(self) -> str:
-        about = {"move": "to ", "partition": "from ", "oneway": "towards "}.get(self.fault, "")
-        whom = f" {about}{' '.join(self.others)}" if self.others else ""
-        lasts = "" if self.until is None else f" for {self.until - self.at:.2f} s"
+        preposition = {"move": "to ", "partition": "from ", "oneway": "towards "}.get(self.fault, "")
+        others = f" {preposition}{' '.join(self.others)}" if self.others else ""
+        duration = "" if self.until is None else f" for {self.until - self.at:.2f} s"
         which = f" (address {self.number + 1})" if self.fault == "move" else ""
-        return f"{self.at:7.2f} s  {self.node} {self.fault}{whom}{which}{lasts}"
+        return f"{self.at:7.2f} s  {self.node} {self.fault}{others}{which}{duration}"
 
 
 def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1) -> list[Step]:
@@ -70,20 +71,20 @@ def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1
     while at < seconds:
         fault = random.choices(tuple(_WEIGHTS), tuple(_WEIGHTS.values()))[0]
         node = random.choice(nodes)
-        until = None if fault in _REPAIR_THEMSELVES else min(at + _length(random), seconds)
-        others = _others(random, fault, [each for each in nodes if each != node])
-        needed = [f"{what} {node}" for what, faults in _LAYERS.items() if fault in faults]
+        until = None if fault in _REPAIR_THEMSELVES else min(at + _choose_duration(random), seconds)
+        others = _choose_others(random, fault, [each for each in nodes if each != node])
+        needed = [f"{target} {node}" for target, faults in _FAULTS_BY_TARGET.items() if fault in faults]
         if fault in PARTITIONS:
             needed.append("partition")
         number = random.randrange(addresses) if fault == "move" else 0
         if all(busy.get(each, 0.0) <= at for each in needed):
             steps.append(Step(at=at, fault=fault, node=node, others=others, number=number, until=until))
-            busy.update(dict.fromkeys(needed, (at if until is None else until) + _BACK_SECONDS))
+            busy.update(dict.fromkeys(needed, (at if until is None else until) + _COOLDOWN_SECONDS))
         at += random.expovariate(1 / _PAUSE_SECONDS)
     return steps
 
 
-def _others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
+def _choose_others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
     """Return the other nodes of a fault: the target of a move, or the other side of a partition."""
     chosen = random.sample(rest, random.randint(1, len(rest)))
     if fault == "move":
@@ -91,6 +92,6 @@ def _others(random: Random, fault: str, rest: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(chosen)) if fault in PARTITIONS else ()
 
 
-def _length(random: Random) -> float:
-    """Return a fault's duration. Most are short, because bugs tend to show near the length of a promise."""
-    return min(_SHORTEST_SECONDS + random.expovariate(1.0), _LONGEST_SECONDS)
+def _choose_duration(random: Random) -> float:
+    """Return a fault's duration. Most are short, because bugs tend to show near the duration of a lease."""
+    return min(_MIN_FAULT_SECONDS + random.expovariate(1.0), _MAX_FAULT_SECONDS)

@@ -1,4 +1,8 @@
-"""Injects the faults of a schedule at their times, and repairs their damage."""
+"""Injects the scheduled faults of `kubevip lab chaos` at their times, and repairs each fault when it is due to end.
+
+A `Step` is one fault on one node. Between events, the ARP monitor keeps recording which nodes answer for each virtual
+IP.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +23,9 @@ if TYPE_CHECKING:
 
     from kubevip_lab._chaos.schedule import Step
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._watch.witness import Witness
+    from kubevip_lab._watch.arp_monitor import ArpMonitor
 
-_STOPS = ("term", "killall", "poweroff")
+_STOPS = ("term", "killall", "poweroff")  # the faults that end a node's daemon
 _POLL_SECONDS = 0.1  # between two checks of a daemon that received SIGTERM
 _STOP_SECONDS = 15.0
 
@@ -31,11 +35,12 @@ class Timetable:
     """Injects and repairs the faults of a schedule. `down` lists the nodes whose daemon is known to be stopped."""
 
     lab: Lab
-    witness: Witness
+    monitor: ArpMonitor
     report_line: Callable[[str], None]
-    ended: list[str] = field(factory=list[str])
+    ended: list[str] = field(factory=list[str])  # messages about daemons that exited or failed to stop
     down: set[str] = field(factory=set[str])
     moves: list[subprocess.Popen[bytes]] = field(factory=list[subprocess.Popen[bytes]])
+    # A heap of (time, tie-breaker, fault, is_repair).
     _due: list[tuple[float, int, Step, bool]] = field(factory=list[tuple[float, int, "Step", bool]])
     _order: count[int] = field(factory=count)
 
@@ -48,7 +53,7 @@ class Timetable:
             now = monotonic() - start
             due = self._due[0][0]
             if now < due:
-                self.witness.watch_holders(due - now)
+                self.monitor.watch_holders(due - now)
                 self._record_exited_daemons()
                 continue
             _, _, step, is_repair = heappop(self._due)
@@ -78,7 +83,7 @@ class Timetable:
                         self.down.add(step.node)
                     FAULTS[fault].inject(self.lab, step.node)
         except KubevipError as error:
-            self.report_line(f"  {error}")  # nothing to kill until the keeper has restarted its child
+            self.report_line(f"  {error}")  # for example, the process to kill has not been restarted yet
 
     def _repair(self, step: Step, now: float) -> None:
         daemon = self.lab.subject.daemons[step.node]
@@ -109,9 +114,9 @@ class Timetable:
 
 
 @contextmanager
-def open_timetable(lab: Lab, witness: Witness, report_line: Callable[[str], None]) -> Generator[Timetable]:
+def open_timetable(lab: Lab, monitor: ArpMonitor, report_line: Callable[[str], None]) -> Generator[Timetable]:
     """Yield a timetable; the commands that it has started are killed afterwards."""
-    timetable = Timetable(lab, witness, report_line)
+    timetable = Timetable(lab, monitor, report_line)
     try:
         yield timetable
     finally:

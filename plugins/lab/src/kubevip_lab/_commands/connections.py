@@ -1,6 +1,8 @@
-"""`kubevip lab connections`: shows what a fault of the holder does to open connections.
+"""`kubevip lab connections`: shows what happens to open TCP connections when the holder of the virtual IP fails.
 
-A *way* is the path of a connection: one kind of load balancer, a server on the holder, or direct server return (DSR).
+The command opens connections on five paths, which the output calls "ways": three kinds of load balancer, a server on
+the holder itself, and direct server return (DSR). It injects a fault, and then counts the connections that survive,
+that get FIN or RST, and that hang. The hosts are network namespaces on this machine.
 """
 
 from __future__ import annotations
@@ -85,7 +87,8 @@ class Connections(Result):
 
     def summary(self) -> tuple[str]:
         """Return the verdict."""
-        if wrong := [f"{it.way} after {it.fault}" for it in self.outcomes if not it.is_good]:
+        wrong = [f"{it.way} after {it.fault}" for it in self.outcomes if not it.is_good]
+        if wrong:
             return (f"clients hung, or direct server return lost connections: {', '.join(wrong)}",)
         return ("no client hung, and direct server return lost no connection",)
 
@@ -107,16 +110,16 @@ class Download:
         )
 
 
-def with_ways(what: Plan, ways: Sequence[str], *, is_ipv6: bool = False) -> Plan:
+def with_ways(plan: Plan, ways: Sequence[str], *, is_ipv6: bool = False) -> Plan:
     """Add the load balancers of `ways` to a plan. The DSR load balancer starts without the last backend."""
-    what = evolve(what, more_vips=(IPV6_VIP,) * is_ipv6, is_one_group=True)
+    plan = evolve(plan, more_vips=(IPV6_VIP,) if is_ipv6 else (), is_one_group=True)
     lines: list[str] = []
     for way in (it for it in ways if it in _KEYS):
-        addresses = [*what.backends.values()][: -1 if way == "direct" else None]
+        addresses = [*plan.backends.values()][: -1 if way == "direct" else None]
         backends = ", ".join(_write_backend(it, is_ipv6=is_ipv6) for it in addresses)
-        where = f"port: {PORTS[way]}, bindTo: [{group_name(is_ipv6)}]"
+        where = f"port: {PORTS[way]}, bindTo: [{group_name(1 if is_ipv6 else 0)}]"
         lines.append(f"- {{name: {way}, {_KEYS[way]}, {where}, backends: [{backends}]}}")
-    return evolve(what, more_balancers=tuple(lines), has_ipv6=is_ipv6)
+    return evolve(plan, more_balancers=tuple(lines), has_ipv6=is_ipv6)
 
 
 def _write_backend(address: IPv4Address, *, is_ipv6: bool) -> str:
@@ -124,7 +127,9 @@ def _write_backend(address: IPv4Address, *, is_ipv6: bool) -> str:
 
 
 @define
-class _Scene:
+class _Experiment:
+    """The running test network: the ARP and ping probers (`watch`), and the TCP clients and servers (`talks`)."""
+
     lab: Lab
     watch: Watch
     talks: Talks
@@ -160,7 +165,7 @@ class _Scene:
         while monotonic() < end and any(subject.count_listed(it) < listed for it in self.lab.nodes if it != holder):
             self.wait(1.0)
 
-    def hit(self, fault: str, holder: str) -> tuple[str, float]:
+    def inject_fault(self, fault: str, holder: str) -> tuple[str, float]:
         """Inject a fault. Return the new holder and the time of its first ARP reply."""
         began = monotonic()
         answers = self.watch.probers["arp"]
@@ -168,7 +173,7 @@ class _Scene:
 
         def find_others() -> list[tuple[str, float]]:
             named = ((self.lab.node_of(it.by) or "", it.received) for it in answers.since(began))
-            return [it for it in named if it[0] != holder]
+            return [(node, received) for node, received in named if node != holder]
 
         if not self.wait(self.timeout, lambda: bool(find_others())):
             raise KubevipError(f"no node took over from {holder} within {self.timeout:.0f} s")
@@ -176,7 +181,7 @@ class _Scene:
 
 
 @contextmanager
-def _open_scene(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Generator[_Scene]:
+def _open_experiment(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Generator[_Experiment]:
     _, maximum = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))
     with closing(Talks()) as talks, open_watch(lab, _INTERVAL_SECONDS) as watch:
@@ -187,7 +192,7 @@ def _open_scene(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -> Gen
             lab.network.forward(name)
             talks.serve(lab.network.hosts[name], PORTS["holder"])
         with watch.reading(talks.fileno(), talks.read):
-            yield _Scene(lab, watch, talks, vip, timeout)
+            yield _Experiment(lab, watch, talks, vip, timeout)
 
 
 def measure_connections(
@@ -198,25 +203,27 @@ def measure_connections(
     :raises KubevipError: when the nodes are not ready in time, or none takes over.
     """
     outcomes: list[Outcome] = []
-    with _open_scene(lab, IPV6_VIP if is_ipv6 else VIP, timeout) as scene:
-        client = _add_nat(lab, scene.vip) if has_nat else lab.client.name
+    with _open_experiment(lab, IPV6_VIP if is_ipv6 else VIP, timeout) as experiment:
+        client = _add_nat(lab, experiment.vip) if has_nat else lab.client.name
         for fault in faults:
-            holder = wait_until_ready(lab, scene.watch, max(timeout, START_SECONDS))
-            ends = scene.open(client, [*PORTS], [KINDS[number % len(KINDS)] for number in range(count)])
-            scene.age(holder, len(ends) - count)
+            holder = wait_until_ready(lab, experiment.watch, max(timeout, START_SECONDS))
+            ends = experiment.open(client, [*PORTS], [KINDS[number % len(KINDS)] for number in range(count)])
+            experiment.age(holder, len(ends) - count)
             if fault == GROW:
                 _add_backend(lab, is_ipv6=is_ipv6)
-                scene.wait(_AGE_SECONDS)
-                taken_at = scene.hit("move", holder)[1]
-                scene.hit("move", wait_until_ready(lab, scene.watch, timeout))
+                experiment.wait(_AGE_SECONDS)
+                _, taken_at = experiment.inject_fault("move", holder)
+                experiment.inject_fault("move", wait_until_ready(lab, experiment.watch, timeout))
             else:
-                taken_at = scene.hit(fault, holder)[1]
-            found = _count_outcomes(scene, fault, ends, taken_at)
-            done = "a backend added, two moves" if fault == GROW else f"{holder} {FAULTS[fault].done}"
-            for cells in (*([] if outcomes else [_HEADINGS]), *(_row(done, it) for it in found)):
-                show.report_progress(table_line(cells, _WIDTHS))
+                _, taken_at = experiment.inject_fault(fault, holder)
+            found = _count_outcomes(experiment, fault, ends, taken_at)
+            description = "a backend added, two moves" if fault == GROW else f"{holder} {FAULTS[fault].done}"
+            if not outcomes:
+                show.report_progress(table_line(_HEADINGS, _WIDTHS))
+            for outcome in found:
+                show.report_progress(table_line(_row(description, outcome), _WIDTHS))
             outcomes += found
-            scene.talks.hang_up()
+            experiment.talks.hang_up()
             if fault != GROW:
                 FAULTS[fault].repair(lab, holder)
     return Connections(outcomes=tuple(outcomes))
@@ -227,24 +234,24 @@ def download_through_power_cut(lab: Lab, timeout: float) -> Download:
 
     :raises KubevipError: as `measure_connections`.
     """
-    with _open_scene(lab, VIP, timeout) as scene:
-        holder = wait_until_ready(lab, scene.watch, START_SECONDS)
-        (end,) = scene.open(lab.client.name, ["direct"], ["download"])
-        scene.wait(0.5)
-        scene.hit("poweroff", holder)
+    with _open_experiment(lab, VIP, timeout) as experiment:
+        holder = wait_until_ready(lab, experiment.watch, START_SECONDS)
+        (end,) = experiment.open(lab.client.name, ["direct"], ["download"])
+        experiment.wait(0.5)
+        experiment.inject_fault("poweroff", holder)
         enough = end.received_bytes + 2_000_000  # more than the data in flight
-        scene.wait(timeout, lambda: end.received_bytes > enough or bool(end.ended_at))
+        experiment.wait(timeout, lambda: end.received_bytes > enough or bool(end.ended_at))
         megabytes = round(end.received_bytes / 1e6, 1)
         pause_ms = round(1000 * end.longest_silence, 1)
         return Download(megabytes=megabytes, pause_ms=pause_ms, has_survived=end.received_bytes > enough)
 
 
-def _count_outcomes(scene: _Scene, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
+def _count_outcomes(experiment: _Experiment, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
     """Wait for the clients that get FIN or RST without sending. Then test whether the other connections work."""
-    scene.wait(scene.timeout, lambda: all(it.ended_at or it.way == "direct" for it in ends))
+    experiment.wait(experiment.timeout, lambda: all(it.ended_at or it.way == "direct" for it in ends))
     told = {it for it in ends if it.ended_at}
-    scene.talks.ask()
-    scene.wait(scene.timeout, lambda: all(it.ended_at or it.has_answered for it in ends))
+    experiment.talks.ask()
+    experiment.wait(experiment.timeout, lambda: all(it.ended_at or it.has_answered for it in ends))
     outcomes: list[Outcome] = []
     for way in PORTS:
         own = [it for it in ends if it.way == way]
@@ -256,8 +263,8 @@ def _count_outcomes(scene: _Scene, fault: str, ends: Sequence[End], taken_at: fl
     return outcomes
 
 
-def _row(done: str, it: Outcome) -> tuple[str, ...]:
-    return done, it.way, str(it.survived), str(it.told), str(it.hung), f"{it.told_ms:.0f} ms" if it.told else ""
+def _row(description: str, it: Outcome) -> tuple[str, ...]:
+    return description, it.way, str(it.survived), str(it.told), str(it.hung), f"{it.told_ms:.0f} ms" if it.told else ""
 
 
 def _add_nat(lab: Lab, vip: IPv4Address | IPv6Address) -> str:

@@ -1,4 +1,7 @@
-"""`kubevip lab demo`: stops, kills, freezes and disconnects the holder, and shows each failover."""
+"""`kubevip lab demo`: stops, kills, freezes and disconnects the node that holds a virtual IP, and shows each failover.
+
+The nodes and the client are network namespaces on this machine. A round is one fault, its failover and its repair.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +45,8 @@ class Demonstration(Result):
     @property
     def is_good(self) -> bool:
         """Whether the client reached the backends, every failover worked, and the download survived."""
-        is_whole = self.download is None or self.download.has_survived
-        return bool(self.backends) and all(each.is_good for each in self.rounds) and is_whole
+        has_download_survived = self.download is None or self.download.has_survived
+        return bool(self.backends) and all(each.is_good for each in self.rounds) and has_download_survived
 
     @property
     def verdict(self) -> str:

@@ -1,4 +1,8 @@
-"""`kubevip lab idle` measures the cost of every process of a cluster while nothing happens."""
+"""`kubevip lab idle`: measures the CPU time, memory and disk writes of every process of an idle test cluster.
+
+Each node has a keeper (the parent process that supervises the others), a control process (which runs the election), and
+workers (which carry the traffic). The subject is the program under test.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +90,8 @@ def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, tim
     except OSError as error:
         raise KubevipError(f"a process of a node ended while nothing happened: {error.filename}") from error
     took = monotonic() - began
-    if trouble := lab.subject.trouble():
+    trouble = lab.subject.trouble()
+    if trouble:
         raise KubevipError(f"the nodes did not stay ready while nothing happened: {trouble}")
     return AtRest(
         subject=lab.subject.name,

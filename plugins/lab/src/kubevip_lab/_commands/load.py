@@ -1,4 +1,9 @@
-"""`kubevip lab load`: checks that no node loses an address while all CPUs and the proxy are under full load."""
+"""`kubevip lab load`: checks that no node loses its virtual IP while all CPUs and the proxy are under full load.
+
+Busy loops occupy the CPUs, and "storm" processes flood the load balancer with requests. Meanwhile an ARP monitor probes
+each node on a separate interface (the spy interface), and records the stretches of time in which the node answers for
+the virtual IP. Any gap between those stretches is a failure.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +17,9 @@ from kubevip_lab._network.lab import VIP, VIP_PORT
 from kubevip_lab._programs.record import ANSWERED
 from kubevip_lab._rounds.show import Result, Show
 from kubevip_lab._subjects.kubevip import Kubevip
+from kubevip_lab._watch.arp_monitor import open_arp_monitor
 from kubevip_lab._watch.measure import longest_gap, without_blind_moments
 from kubevip_lab._watch.watch import Prober, Watch
-from kubevip_lab._watch.witness import open_witness
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
@@ -73,23 +78,23 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
     """
     nodes = lab.subject
     assert isinstance(nodes, Kubevip)  # this command does not support other products
-    with open_witness(lab, [VIP], probes_own_address=True) as witness:
-        witness.wait_until_ready(timeout)
-        with _generate_load(witness.watch) as storms, lab.client.spinning() as processors:
-            witness.watch_holders(1.0)  # let the load build up
+    with open_arp_monitor(lab, [VIP], probes_own_address=True) as monitor:
+        monitor.wait_until_ready(timeout)
+        with _generate_load(monitor.watch) as storms, lab.client.spinning() as processors:
+            monitor.watch_holders(1.0)  # let the load build up
             before = nodes.counters()
-            witness.begin()
+            monitor.begin()
             start = monotonic()
-            begun = _count_answers(storms)
+            answers_at_start = _count_answers(storms)
             while (left := start + seconds - monotonic()) > 0:
-                witness.watch_holders(min(left, _PROGRESS_SECONDS))
-                rate = (_count_answers(storms) - begun) / (monotonic() - start)
+                monitor.watch_holders(min(left, _PROGRESS_SECONDS))
+                rate = (_count_answers(storms) - answers_at_start) / (monotonic() - start)
                 show.report_progress(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
             end = monotonic()
-            total = _count_answers(storms) - begun
+            total = _count_answers(storms) - answers_at_start
         after = nodes.counters()
         lapses = after.lapses_since(before)
-        stretches, blind = without_blind_moments(witness.stretches(), witness.own.stretches())
+        stretches, blind = without_blind_moments(monitor.stretches(), monitor.own.stretches())
         count, longest = breaks(stretches, str(VIP), start, end)
         return UnderLoad(
             subject=lab.subject.name,
@@ -103,7 +108,7 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
             breaks=count,
             longest_break_ms=round(longest * 1000, 1),
             blind_moments=blind,
-            watcher_late_ms=round(witness.late_seconds * 1000, 1),
+            watcher_late_ms=round(monitor.late_seconds * 1000, 1),
         )
 
 
@@ -127,11 +132,13 @@ def breaks(stretches: Iterable[Stretch], address: str, start: float, end: float)
     A gap of up to `_EDGE_SECONDS` before the first reply or after the last is ignored, because probing itself causes
     it.
     """
-    mine = sorted((each for each in stretches if each.address == address), key=lambda each: each.start)
-    if not mine:
+    own_stretches = sorted((each for each in stretches if each.address == address), key=lambda each: each.start)
+    if not own_stretches:
         return 1, end - start
-    longest, _ = longest_gap(mine, address, start, end)
-    edges = sum(gap > _EDGE_SECONDS for gap in (mine[0].start - start, end - max(each.end for each in mine)))
-    if len(mine) == 1 and not edges:
+    longest, _ = longest_gap(own_stretches, address, start, end)
+    edges = sum(
+        gap > _EDGE_SECONDS for gap in (own_stretches[0].start - start, end - max(each.end for each in own_stretches))
+    )
+    if len(own_stretches) == 1 and not edges:
         return 0, 0.0
-    return len(mine) - 1 + edges, longest
+    return len(own_stretches) - 1 + edges, longest

@@ -1,4 +1,8 @@
-"""Measures the properties of this machine that affect the results: disk latency, kernel tick and CPU count."""
+"""Measures the properties of this machine that affect the results: disk latency, kernel tick and CPU count.
+
+`kubevip lab` prints these properties before it measures failovers, so that results from different machines can be
+compared.
+"""
 
 from __future__ import annotations
 

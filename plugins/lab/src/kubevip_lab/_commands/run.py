@@ -1,4 +1,8 @@
-"""Runs `kubevip lab ...`: makes a run directory, a sandbox and the lab, and prints the result."""
+"""Runs a subcommand of `kubevip lab`, which tests kubevip in a network of namespaces on this machine.
+
+`run_command` creates a temporary directory for the nodes' files, runs the subcommand in a sandbox (a child process with
+its own namespaces), and prints the result. If the run fails, it also prints the end of each node's log.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +78,8 @@ def run_command(args: argparse.Namespace) -> int:
     :raises NotPermittedError: the machine refuses namespaces or interfaces, or lacks a program.
     :raises KubevipError: the nodes did not get ready.
     """
-    if peer := getattr(args, "against", None):
+    peer = getattr(args, "against", None)
+    if peer:
         PEERS[peer].find()
     if "nginx" in (getattr(args, "fault", None) or ()):
         find_nginx()
@@ -115,9 +120,9 @@ def _in_sandbox(args: argparse.Namespace, directory: Path) -> dict[str, Any]:
 def _copy_logs(directory: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
     for path in (*directory.rglob("*.log"), *directory.rglob("round-*.txt"), *directory.glob("*-status.json")):
-        place = target / path.relative_to(directory)
-        place.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(path, place)
+        destination = target / path.relative_to(directory)
+        destination.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, destination)
 
 
 def _show_logs(directory: Path) -> None:

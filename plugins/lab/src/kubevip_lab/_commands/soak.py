@@ -1,4 +1,8 @@
-"""`kubevip lab soak`: repeats failovers while it fetches pages, to find resource leaks and wrong responses."""
+"""`kubevip lab soak`: repeats failovers in a test cluster for a long time, to find resource leaks and wrong responses.
+
+After each failover, the command samples the memory, descriptors and threads of every kubevip process. Meanwhile a
+client on each node keeps fetching the metrics and the status page, which the two `OBSERVERS` plugins serve.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ class Samples:
 
 
 @frozen(kw_only=True)
-class Grown:
+class ProcessGrowth:
     """The resources of a process at the start and at the end."""
 
     node: str
@@ -77,7 +81,8 @@ class Grown:
     def trouble(self) -> str:
         """The resources that grew; "" when none did."""
         grown = list[str]()
-        if self.memory_mb[1] > self.memory_mb[0] * (1 + _GROWTH) + _TOLERANCE_MB:
+        first_mb, last_mb = self.memory_mb
+        if last_mb > first_mb * (1 + _GROWTH) + _TOLERANCE_MB:
             grown.append("memory")
         grown += [
             what
@@ -88,7 +93,7 @@ class Grown:
 
 
 @frozen(kw_only=True)
-class Soaked(Result):
+class SoakResult(Result):
     """The result of `takeovers` failovers in `seconds`. Of `answers` page responses, `wrong` were incorrect.
 
     `troubles` describes the failed failovers, the processes that exited, and the resources that grew.
@@ -102,7 +107,7 @@ class Soaked(Result):
     longest_answer_ms: float
     wrong: int
     first_wrong: tuple[str, ...]
-    processes: tuple[Grown, ...]
+    processes: tuple[ProcessGrowth, ...]
     troubles: tuple[str, ...]
 
     @property
@@ -125,7 +130,7 @@ class Soaked(Result):
         yield from self.troubles
 
 
-def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: float) -> Soaked:
+def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: float) -> SoakResult:
     """Move the address every `every` seconds, while the pages of all nodes are fetched.
 
     :raises KubevipError: the nodes are not ready within `timeout` seconds, at the start or after a failover.
@@ -149,15 +154,16 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
             next_at = monotonic() + every
             try:
                 done = run_round(lab, watch, FAULTS[next(moves)], holder, timeout)
-            except KubevipError as error:  # a refused move; `_rest` detects worse problems
+            except KubevipError as error:  # a refused move; `_wait_for_next_move` detects worse problems
                 troubles.append(f"after {monotonic() - began:.0f} s: {error}")
             else:
                 outages.append(done.outage_ms)
-                troubles += [f"{done.at} {done.fault}: {done.trouble}"] * bool(done.trouble)
+                if done.trouble:
+                    troubles.append(f"{done.at} {done.fault}: {done.trouble}")
             _sample_processes(lab, samples)
             if len(outages) % 30 == 0:
                 show.report_progress(f"{monotonic() - began:.0f} s, {len(outages)} failovers, {len(troubles)} problems")
-            holder = _rest(lab, watch, next_at, timeout)
+            holder = _wait_for_next_move(lab, watch, next_at, timeout)
         took = monotonic() - began
         pages = [_last_totals(directory / f"{node}.pages") for node in lab.nodes]
     count = max((len(it.memory) for it in samples.values()), default=0)
@@ -167,7 +173,7 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
         if len(it.memory) < count
     ]
     processes = tuple(_compare(node, kind, it) for (node, kind, _), it in samples.items() if len(it.memory) == count)
-    return Soaked(
+    return SoakResult(
         subject=lab.subject.name,
         seconds=round(took, 1),
         takeovers=len(outages),
@@ -181,7 +187,7 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
     )
 
 
-def _rest(lab: Lab, watch: Watch, until: float, timeout: float) -> str:
+def _wait_for_next_move(lab: Lab, watch: Watch, until: float, timeout: float) -> str:
     """Wait until the time `until` and until the nodes are ready. Return the holder."""
     watch.pump(max(until - monotonic(), 0.0))
     watch.forget(monotonic() - 1.0)
@@ -197,12 +203,13 @@ def _sample_processes(lab: Lab, samples: dict[tuple[str, str, int], Samples]) ->
                 continue
 
 
-def _compare(node: str, kind: str, samples: Samples) -> Grown:
+def _compare(node: str, kind: str, samples: Samples) -> ProcessGrowth:
+    """Summarize a process's first samples after the warm-up, and its last samples."""
     first = int(len(samples.memory) * _WARM_UP)
-    some = min(_SAMPLES, max((len(samples.memory) - first) // 2, 1))
-    begin = slice(first, first + some)
-    end = slice(-some, None)
-    return Grown(
+    window = min(_SAMPLES, max((len(samples.memory) - first) // 2, 1))
+    begin = slice(first, first + window)
+    end = slice(-window, None)
+    return ProcessGrowth(
         node=node,
         process=kind,
         memory_mb=(round(median(samples.memory[begin]), 2), round(median(samples.memory[end]), 2)),
@@ -219,5 +226,5 @@ def _last_totals(path: Path) -> dict[str, Any]:
     lines = path.read_text().splitlines()
     if not lines or not lines[-1].startswith("{"):
         raise KubevipError(f"{path.name}: the reader of pages has said nothing: {' '.join(lines[-3:])}")
-    said: dict[str, Any] = json.loads(lines[-1])
-    return said
+    totals: dict[str, Any] = json.loads(lines[-1])
+    return totals

@@ -1,4 +1,9 @@
-"""The part of each subcommand of `kubevip lab` that runs inside the sandbox."""
+"""One function for each subcommand of `kubevip lab`, which tests kubevip in a network of namespaces on this machine.
+
+Each function runs inside the sandbox. It makes a `Plan` of the hosts from the command line, builds that network, and
+calls the module that measures. The subject is the program under test: kubevip, or a peer (another product, such as
+keepalived). `Show` prints the progress. The holder is the node that has the virtual IP.
+"""
 
 from __future__ import annotations
 
@@ -96,17 +101,19 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Inject four faults into the holder in turn, then cut its power during a DSR download."""
-    what = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
-    with _lab(args, what, directory, show.report_progress) as lab:
+    layout = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
+    with _lab(args, layout, directory, show.report_progress) as lab:
         result = demonstrate(lab, show)
-    if not result.is_good or what.is_routed:
+    if not result.is_good or layout.is_routed:
         return result
-    (place := directory / "download").mkdir(mode=0o700)
+
+    subdirectory = directory / "download"
+    subdirectory.mkdir(mode=0o700)
     native = argparse.Namespace(**vars(args) | {"format": "native"})
     try:
-        with _lab(native, with_ways(what, ["direct"]), place, lambda text: None) as lab:
+        with _lab(native, with_ways(layout, ["direct"]), subdirectory, lambda text: None) as lab:
             return evolve(result, download=download_through_power_cut(lab, TIMEOUT_SECONDS))
-    except KubevipError as error:  # it needs more of the kernel than the rest
+    except KubevipError as error:  # DSR needs kernel features that the rest of the demo does not
         show.report_progress(f"no download by direct server return is shown: {error}")
         return result
 
@@ -134,13 +141,13 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     cases = [(fault, peer) for fault in args.fault for peer in peers if peer is None or fault not in PEERS[peer].cannot]
     figures: list[Figures] = []
     for fault, peer in cases:
-        place = directory if len(cases) == 1 else directory / f"{fault}-{peer or 'kubevip'}"
-        place.mkdir(mode=0o700, exist_ok=True)
-        what = plan(args.nodes, serves_on_nodes=peer is not None)
+        subdirectory = directory if len(cases) == 1 else directory / f"{fault}-{peer or 'kubevip'}"
+        subdirectory.mkdir(mode=0o700, exist_ok=True)
+        layout = plan(args.nodes, serves_on_nodes=peer is not None)
         if fault == "nginx":
-            what = evolve(what, backends={}, follows_nginx=True)
+            layout = evolve(layout, backends={}, follows_nginx=True)
         min_timeout = 0.0 if peer is None else PEERS[peer].min_timeout_seconds
-        with _lab(args, what, place, show.report_progress, peer) as lab:
+        with _lab(args, layout, subdirectory, show.report_progress, peer) as lab:
             figures.append(
                 measure(
                     lab,
@@ -151,7 +158,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
                     timeout=max(args.timeout, min_timeout),
                     keep_open=args.keep_open,
                     hold=args.hold,
-                    timelines=place if args.logs else None,
+                    timelines=subdirectory if args.logs else None,
                 )
             )
     return Comparison(machine=machine, timing=args.timing, figures=tuple(figures))
@@ -160,21 +167,23 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure how fast many addresses move, of kubevip and perhaps of keepalived."""
     show.report_progress(inspect_machine(directory).describe())
-    what = plan(args.nodes, backends=0, vips=args.addresses)
-    what = evolve(what, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
+    layout = plan(args.nodes, backends=0, vips=args.addresses)
+    layout = evolve(layout, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
     if args.ipv6:
-        what = evolve(what, vip=IPV6_VIP, more_vips=tuple(IPV6_VIP + index for index in range(1, args.addresses)))
-    vips = (what.vip, *what.more_vips)
+        layout = evolve(layout, vip=IPV6_VIP, more_vips=tuple(IPV6_VIP + index for index in range(1, args.addresses)))
+    vips = (layout.vip, *layout.more_vips)
     if args.election == "k8s":
-        what = evolve(what, more_vips=(), services=args.addresses, balances_services=True)
+        layout = evolve(layout, more_vips=(), services=args.addresses, balances_services=True)
         vips = tuple(FIRST_SERVICE + index for index in range(args.addresses))
     faults = (args.fault or ([] if args.stress else [*DONE])) * args.rounds
     measure_case = partial(measure_many, rest_seconds=args.rest, timeout=args.timeout, stress_seconds=args.stress)
-    with _lab(args, what, directory, show.report_progress) as lab:
+    with _lab(args, layout, directory, show.report_progress) as lab:
         cases = [measure_case(lab, show, vips, faults=faults)]
     if args.against:
         faults = [fault for fault in faults if fault != "kill"]  # its parent process starts it again
-        with open_lab(what, lambda network, what: prepare_keepalived(network, what, directory, USUAL_SECONDS)) as lab:
+        with open_lab(
+            layout, lambda network, layout: prepare_keepalived(network, layout, directory, USUAL_SECONDS)
+        ) as lab:
             cases.append(measure_case(lab, show, vips, faults=faults))
     return Many(addresses=args.addresses, groups=args.groups, cases=tuple(cases))
 
@@ -183,17 +192,17 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Play rounds of random faults and maintenance; always write the picture."""
     seed = int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed
     is_vrrp = args.election == "vrrp"  # one virtual router elects for one group
-    what = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp, has_second_device=True)
-    what = evolve(what, more_balancers=tuple(balancer.write(what) for balancer in plan_balancers(what)[1:]))
+    layout = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp, has_second_device=True)
+    layout = evolve(layout, more_balancers=tuple(balancer.write(layout) for balancer in plan_balancers(layout)[1:]))
     show.report_progress(inspect_machine(directory).describe())
-    with _lab(args, what, directory, show.report_progress) as lab:
+    with _lab(args, layout, directory, show.report_progress) as lab:
         show.report_progress(f"seed {seed}: `--seed {seed}` with the same options gives the same rounds again")
         spare = lab.add_spare()
         for node in lab.nodes:
             lab.network.forward(node)  # for `proxy: nft`
-        rounds = plan_rounds(seed, args.action, [*what.nodes], spare, addresses=args.vips, election=args.election)
+        rounds = plan_rounds(seed, args.action, [*layout.nodes], spare, addresses=args.vips, election=args.election)
         seconds = math.inf if args.rounds else args.seconds
-        with open_chaos(lab, what, show, directory, timeout=args.timeout, interval=args.interval) as run:
+        with open_chaos(lab, layout, show, directory, timeout=args.timeout, interval=args.interval) as run:
             run.play(islice(rounds, args.rounds), seconds, ends_with_failover="failover" in args.action)
             result = run.report(seed)
     Path(args.picture).write_text(result.svg())
@@ -204,8 +213,8 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure the CPU time and memory of an idle cluster."""
     show.report_progress(inspect_machine(directory).describe())
-    what = evolve(plan(args.nodes), services=args.services)
-    with _lab(args, what, directory, show.report_progress) as lab:
+    layout = evolve(plan(args.nodes), services=args.services)
+    with _lab(args, layout, directory, show.report_progress) as lab:
         return measure_at_rest(
             lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing, services=args.services
         )
@@ -228,7 +237,7 @@ def soak(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 @contextmanager
 def _lab(
     args: argparse.Namespace,
-    what: Plan,
+    layout: Plan,
     directory: Path,
     report_line: Callable[[str], None] = print,
     peer: str | None = None,
@@ -236,43 +245,44 @@ def _lab(
     """Build a lab of kubevip or of a peer, and print its description."""
     stack = ExitStack()
     election = getattr(args, "election", "raft")
-    what = evolve(what, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
-    report_line(f"building a network of {len(what.nodes) + len(what.backends) + 2} hosts, each a network namespace")
+    layout = evolve(layout, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
+    report_line(f"building a network of {len(layout.nodes) + len(layout.backends) + 2} hosts, each a network namespace")
 
-    def make(network: Network, what: Plan) -> Subject:
-        report_line(f"starting {peer or 'kubevip'} on {', '.join(what.nodes)}")
+    def make(network: Network, layout: Plan) -> Subject:
+        report_line(f"starting {peer or 'kubevip'} on {', '.join(layout.nodes)}")
         kubeconfig = etcd = None
-        if what.is_routed:
-            stack.enter_context(open_router(network, what, directory, [IPv4Network(VIP)]))
+        if layout.is_routed:
+            stack.enter_context(open_router(network, layout, directory, [IPv4Network(VIP)]))
             report_line(
                 f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns"
             )
-        if election == "k8s" if peer is None else PEERS[peer].needs_api:
-            api = stack.enter_context(open_api_server(network, directory, services=what.services))
+        needs_api = election == "k8s" if peer is None else PEERS[peer].needs_api
+        if needs_api:
+            api = stack.enter_context(open_api_server(network, directory, services=layout.services))
             kubeconfig = api.kubeconfig
             report_line(api.description)
         elif election == "etcd" and peer is None:
             etcd = stack.enter_context(open_etcd_server(network, directory))
             report_line(f"etcd runs at {etcd}")
         if peer is not None:
-            return PEERS[peer].prepare(network, what, directory, kubeconfig)
+            return PEERS[peer].prepare(network, layout, directory, kubeconfig)
         file = getattr(args, "config", None)
         timing = getattr(args, "timing", "default")
         config = Path(file).resolve() if file else None
-        earlier = getattr(args, "upgrade_from", None)
+        old_program = getattr(args, "upgrade_from", None)
         return prepare_kubevip(
             network,
-            what,
+            layout,
             directory,
             args.format,
             config,
             timing,
             is_insecure=args.insecure,
             store=Store(kubeconfig=kubeconfig, etcd=etcd),
-            program=(earlier,) if earlier else THIS_INSTALLATION,
+            program=(old_program,) if old_program else THIS_INSTALLATION,
         )
 
-    with stack, open_lab(what, make) as lab, open_nginx(lab, directory) if what.follows_nginx else nullcontext():
+    with stack, open_lab(layout, make) as lab, open_nginx(lab, directory) if layout.follows_nginx else nullcontext():
         for line in _description(lab):
             report_line(line)
         yield lab

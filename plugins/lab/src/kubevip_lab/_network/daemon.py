@@ -1,4 +1,8 @@
-"""A program under test on one host: start it, find all its processes, signal them."""
+"""Starts, signals and kills a daemon on a host of the lab's test network. A host is a network namespace.
+
+A daemon may have child processes. Faults such as "freeze" must reach all of them, so this module finds the whole
+process tree in /proc.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +69,7 @@ class Daemon:
         return () if (pid := self.pid) is None else _children().get(pid, ())
 
     def wait(self, seconds: float) -> int:
-        """Wait for the first process to end and return its status; killed after `seconds` (-9)."""
+        """Wait for the first process to exit, and return its status. After `seconds`, kill the daemon."""
         if self._process is None:
             return 0
         try:

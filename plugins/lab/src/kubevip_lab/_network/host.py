@@ -1,4 +1,7 @@
-"""A host of the lab: a network namespace that this process holds open, and the processes started in it."""
+"""A simulated machine in the test network of `kubevip lab`: a network namespace that this process holds open.
+
+The lab can enter the namespace to create sockets there, and can start programs in it.
+"""
 
 from __future__ import annotations
 
@@ -45,15 +48,15 @@ class Host:
     @contextmanager
     def entered(self) -> Generator[None]:
         """Enter the host's network namespace for the block. Sockets created in the block stay in that namespace."""
-        home = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+        original = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
             kernel.setns(self.namespace, kernel.CLONE_NEWNET)
             try:
                 yield
             finally:
-                kernel.setns(home, kernel.CLONE_NEWNET)
+                kernel.setns(original, kernel.CLONE_NEWNET)
         finally:
-            os.close(home)
+            os.close(original)
 
     @contextmanager
     def netlink(self) -> Generator[Any]:  # Any: pyroute2 is untyped
@@ -64,11 +67,11 @@ class Host:
     @contextmanager
     def spinning(self) -> Generator[int]:
         """Run one busy loop of normal priority for each CPU during the block. Yield the number of CPUs."""
-        processors = len(os.sched_getaffinity(0))
+        cpus = len(os.sched_getaffinity(0))
         with ExitStack() as stack:
-            for _ in range(processors):
+            for _ in range(cpus):
                 stack.callback(stack.enter_context(self.start([sys.executable, "-I", "-c", "while True: pass"])).kill)
-            yield processors
+            yield cpus
 
     def start(
         self,

@@ -1,4 +1,4 @@
-"""The few system calls behind namespaces that Python 3.11 has no functions for. Linux only; all raise OSError."""
+"""Wraps the Linux system calls that the lab needs for namespaces, and that Python 3.11 lacks. All raise OSError."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Assembles the lab: nodes, backends, a client and a watcher on one switch, and the program under test."""
+"""Builds the test network of `kubevip lab`: hosts in network namespaces, connected by one bridge (the switch).
+
+The nodes run the program under test (the subject), which keeps a virtual IP on one of them. The backends are small web
+servers behind its load balancer. The client uses the virtual IP, and the watcher probes it by ARP.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,7 @@ class Plan:
     - `is_load`: the backends are part of the load, and run at normal priority.
     - `services`: the number of Kubernetes Services to serve. Each has its own address, and with `balances_services` a
       listener.
-    - `observers`: the observers that the nodes run, with their defaults.
+    - `observers`: the reporting plugins that the nodes run, such as "metrics", with their defaults.
     - `follows_nginx`: a health check ties the address to an nginx on each node.
     - `uses_vrrp`: kubevip elects by VRRP, and keepalived uses the same advertisement interval.
     - `is_routed`: the nodes announce by BGP to a router between them and the client.
@@ -73,7 +77,10 @@ class Plan:
 def plan(
     nodes: int = 3, backends: int = 3, *, vips: int = 1, serves_on_nodes: bool = False, is_load: bool = False
 ) -> Plan:
-    """Return the lab's plan: nodes n1.. at .11.., backends b1.. at .21.., VIPs at .100... At most 10 each."""
+    """Return a plan with nodes n1, n2... from address .11, backends b1, b2... from .21, and virtual IPs from .100.
+
+    There can be at most 10 nodes and 10 backends.
+    """
     return Plan(
         nodes={f"n{index + 1}": SUBNET[_FIRST_NODE + index] for index in range(nodes)},
         backends={f"b{index + 1}": SUBNET[_FIRST_BACKEND + index] for index in range(backends)},
@@ -90,7 +97,7 @@ def other_address(address: IPv4Address) -> IPv4Address:
 
 @define
 class Lab:
-    """A network with a subject on its nodes. Made by `open_lab`."""
+    """A running test network, with the program under test (`subject`) on its nodes. Created by `open_lab`."""
 
     network: Network
     nodes: tuple[str, ...]
@@ -122,33 +129,42 @@ class Lab:
 
 
 @contextmanager
-def open_lab(what: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Generator[Lab]:
+def open_lab(layout: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Generator[Lab]:
     """Build the network, start the backends, then start the subject on every node. Kill everything on exit.
 
     Call this only inside a sandbox (`sandbox.call`).
     """
-    with open_network(is_filtered=what.is_filtered) as network:
-        for name, address in what.nodes.items():
+    with open_network(is_filtered=layout.is_filtered) as network:
+        for name, address in layout.nodes.items():
             network.add_host(name, address)
-            if what.has_second_device:
+            if layout.has_second_device:
                 network.add_second_device(name)
-        for name, address in {CLIENT: SUBNET[2], WATCHER: SUBNET[3], **what.backends}.items():
+        for name, address in {CLIENT: SUBNET[2], WATCHER: SUBNET[3], **layout.backends}.items():
             network.add_host(name, address)
-        if what.vip.version == 6 or what.has_ipv6:
-            for name in (*what.nodes, CLIENT, *what.backends):
+        if layout.vip.version == 6 or layout.has_ipv6:
+            for name in (*layout.nodes, CLIENT, *layout.backends):
                 network.add_ipv6(name)
-        subject = make_subject(network, what)
+        subject = make_subject(network, layout)
         backends: list[subprocess.Popen[bytes]] = []
         try:
-            servers = [(name, str(address), BACKEND_PORT) for name, address in what.backends.items()]
-            servers += [(name, "0.0.0.0", VIP_PORT) for name in what.nodes if what.serves_on_nodes]
-            for name, listens, port in servers:
-                arguments = [sys.executable, "-P", "-m", "kubevip_lab._programs.backend", name, listens, str(port)]
-                arguments += ["load"] if what.is_load else []
+            servers = [(name, str(address), BACKEND_PORT) for name, address in layout.backends.items()]
+            servers += [(name, "0.0.0.0", VIP_PORT) for name in layout.nodes if layout.serves_on_nodes]
+            for name, listen_address, port in servers:
+                arguments = [
+                    sys.executable,
+                    "-P",
+                    "-m",
+                    "kubevip_lab._programs.backend",
+                    name,
+                    listen_address,
+                    str(port),
+                ]
+                if layout.is_load:
+                    arguments.append("load")
                 backends.append(network.hosts[name].start(arguments))
             for daemon in subject.daemons.values():
                 daemon.start()
-            yield Lab(network=network, nodes=tuple(what.nodes), backends=tuple(what.backends), subject=subject)
+            yield Lab(network=network, nodes=tuple(layout.nodes), backends=tuple(layout.backends), subject=subject)
         finally:
             for backend in backends:
                 backend.kill()

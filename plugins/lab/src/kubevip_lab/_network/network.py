@@ -243,14 +243,14 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
         raise RuntimeError("a network is built inside a sandbox only: this namespace belongs to the machine")
     network = Network()
     with IPRoute() as route:
-        plain: Any = route
+        untyped_route: Any = route
         try:
             with _translate_errors("create a bridge"):
-                plain.link("add", ifname=_BRIDGE, kind="bridge")
-                bridge = int(plain.link_lookup(ifname=_BRIDGE)[0])
-                plain.link("set", index=bridge, state="up")
+                untyped_route.link("add", ifname=_BRIDGE, kind="bridge")
+                bridge = int(untyped_route.link_lookup(ifname=_BRIDGE)[0])
+                untyped_route.link("set", index=bridge, state="up")
             _set_filter(is_filtered)
-            network._route = plain
+            network._route = untyped_route
             network._bridge = bridge
             yield network
         finally:
@@ -258,13 +258,13 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
             # next network can reuse their names.
             for host in network.hosts.values():
                 for name in (host.name, f"spy-{host.name}", f"{SECOND_DEVICE}-{host.name}"):
-                    for index in plain.link_lookup(ifname=name):
+                    for index in untyped_route.link_lookup(ifname=name):
                         with suppress(NetlinkError):
-                            plain.link("del", index=index)
+                            untyped_route.link("del", index=index)
                 os.close(host.namespace)
-            for index in (network._bridge, *plain.link_lookup(ifname=_SECOND_BRIDGE)):
+            for index in (network._bridge, *untyped_route.link_lookup(ifname=_SECOND_BRIDGE)):
                 with suppress(NetlinkError):
-                    plain.link("del", index=index)
+                    untyped_route.link("del", index=index)
 
 
 def _set_filter(is_on: bool) -> None:
@@ -279,15 +279,15 @@ def _set_filter(is_on: bool) -> None:
 
 
 def _new_namespace() -> int:
-    home = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+    original = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         kernel.unshare(kernel.CLONE_NEWNET)
         try:
             return os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         finally:
-            kernel.setns(home, kernel.CLONE_NEWNET)
+            kernel.setns(original, kernel.CLONE_NEWNET)
     finally:
-        os.close(home)
+        os.close(original)
 
 
 def _apply(settings: dict[str, str]) -> None:
@@ -333,12 +333,12 @@ def _expression(name: str, **attributes: object) -> dict[str, Any]:
 
 
 @contextmanager
-def _translate_errors(what: str) -> Generator[None]:
+def _translate_errors(action: str) -> Generator[None]:
     try:
         yield
     except NetlinkError as error:
         code: int = error.code  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
-        message = f"this machine refuses to {what}: {os.strerror(code)}"
+        message = f"this machine refuses to {action}: {os.strerror(code)}"
         if code in (errno.EPERM, errno.EACCES, errno.EOPNOTSUPP, errno.ENOENT):
             raise NotPermittedError(message) from error
         raise KubevipError(message) from error

@@ -129,11 +129,11 @@ def _run_supervisor(body: Callable[[], object], writing: int) -> None:
             os._exit(1)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # stays pending until the child has a handler
         # This pipe closes when the supervisor exits, which covers the time before the child calls prctl.
-        tether, held = os.pipe()
+        parent_pipe, parent_pipe_writer = os.pipe()
         first = os.fork()
         if first == 0:
-            os.close(held)
-            _run_init(body, writing, tether)
+            os.close(parent_pipe_writer)
+            _run_init(body, writing, parent_pipe)
         _report(writing, first=first)
         os.close(writing)
         os.waitpid(first, 0)
@@ -144,13 +144,13 @@ def _run_supervisor(body: Callable[[], object], writing: int) -> None:
     os._exit(0)
 
 
-def _run_init(body: Callable[[], object], writing: int, tether: int) -> None:
+def _run_init(body: Callable[[], object], writing: int, parent_pipe: int) -> None:
     """Run the body as the first process of the PID namespace; never returns."""
     try:
         kernel.die_with_parent()
-        os.set_blocking(tether, False)
+        os.set_blocking(parent_pipe, False)
         try:
-            if os.read(tether, 1) == b"":
+            if os.read(parent_pipe, 1) == b"":
                 os._exit(1)
         except BlockingIOError:
             pass  # the supervisor is still running
@@ -206,15 +206,15 @@ def _enter_namespaces() -> None:
 
 
 @contextmanager
-def _step(what: str) -> Generator[None]:
+def _step(action: str) -> Generator[None]:
     try:
         yield
     except OSError as error:
-        raise _refused(what, error) from error
+        raise _refused(action, error) from error
 
 
-def _refused(what: str, error: OSError) -> NotPermittedError:
-    return NotPermittedError("\n".join((f"this machine refuses to {what}: {error.strerror}", *remedies())))
+def _refused(action: str, error: OSError) -> NotPermittedError:
+    return NotPermittedError("\n".join((f"this machine refuses to {action}: {error.strerror}", *remedies())))
 
 
 def remedies() -> tuple[str, ...]:

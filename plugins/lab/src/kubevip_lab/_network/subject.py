@@ -1,4 +1,7 @@
-"""The interface to the program under test, which keeps a virtual IP on one of several nodes."""
+"""The interface through which `kubevip lab` controls a program under test, such as kubevip or keepalived.
+
+That program, the subject, runs on several nodes and keeps a virtual IP on one of them, the holder.
+"""
 
 from __future__ import annotations
 

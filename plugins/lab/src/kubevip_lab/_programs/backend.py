@@ -1,10 +1,10 @@
-"""A minimal HTTP server that responds with its own name. Uses the standard library only.
+"""A minimal HTTP server that responds with its own name, for `kubevip lab`. Uses the standard library only.
 
 Usage: `python -m kubevip_lab._programs.backend NAME ADDRESS PORT [load]`
 
 The server plays a backend of a load balancer. It keeps each connection open until the client asks to close it. It runs
-at real-time priority like the probers, because a backend that waits for a CPU would look like an outage. With `load` it
-is part of the load, and runs at normal priority.
+at real-time priority, because a backend that waits for a CPU would look like an outage. With `load` it is part of the
+load, and runs at normal priority.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ class Connection:
         connected.setblocking(False)
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connected
-        self._head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
+        self._headers = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
         self._body = body
-        self._waiting = b""
+        self._buffer = b""
 
     def step(self) -> bool:
         """Read, and answer the requests that are complete."""
         try:
             received = self._socket.recv(_MAX_HEADER_BYTES)
-            self._waiting += received
-            is_open = bool(received) and len(self._waiting) <= _MAX_HEADER_BYTES
-            while is_open and b"\r\n\r\n" in self._waiting:
-                head, _, self._waiting = self._waiting.partition(b"\r\n\r\n")
-                is_open = b"connection: close" not in head.lower()
-                self._socket.send(self._head + (b"" if is_open else b"Connection: close\r\n") + b"\r\n" + self._body)
+            self._buffer += received
+            is_open = bool(received) and len(self._buffer) <= _MAX_HEADER_BYTES
+            while is_open and b"\r\n\r\n" in self._buffer:
+                headers, _, self._buffer = self._buffer.partition(b"\r\n\r\n")
+                is_open = b"connection: close" not in headers.lower()
+                self._socket.send(self._headers + (b"" if is_open else b"Connection: close\r\n") + b"\r\n" + self._body)
         except BlockingIOError:
             return True
         except OSError:

@@ -1,7 +1,9 @@
-"""Holds connections open: `python -m kubevip_lab._programs.hold ADDRESS PORT COUNT`. Standard library only.
+"""Keeps idle connections open, so that `kubevip lab` can see when a fault ends them. Uses the standard library only.
 
-Opens COUNT connections, and sends one request on each, so that the proxy connects it to a backend. Then it leaves them
-idle, and records when each ends. It opens no connection again.
+Usage: `python -m kubevip_lab._programs.hold ADDRESS PORT COUNT`
+
+The program opens COUNT connections, and sends one request on each, so that the proxy connects it to a backend. It
+writes a binary record to standard output when a connection opens and when it ends. It never reconnects.
 """
 
 from __future__ import annotations
@@ -22,29 +24,29 @@ _ANSWER_SECONDS = 5.0
 def hold(address: str, port: int, count: int) -> None:
     """Open the connections, then report until killed."""
     request = f"GET / HTTP/1.1\r\nHost: {address}\r\n\r\n".encode()
-    connections: dict[int, tuple[int, float, socket.socket]] = {}
+    connections: dict[int, tuple[int, float, socket.socket]] = {}  # by descriptor: number, opening time, socket
     with select.epoll() as poll:
         for number in range(count):
             connection = socket.create_connection((address, port), _ANSWER_SECONDS)
             connection.sendall(request)
             opened = monotonic()
-            by = connection.recv(1024).partition(b"\r\n\r\n")[2].strip()
+            detail = connection.recv(1024).partition(b"\r\n\r\n")[2].strip()
             connection.setblocking(False)
             connections[connection.fileno()] = (number, opened, connection)
             poll.register(connection, select.EPOLLIN)
-            os.write(1, RECORD.pack(OPENED, 0, number, opened, opened, by[:16]))
+            os.write(1, RECORD.pack(OPENED, 0, number, opened, opened, detail[:16]))
         while True:
             for fd, _ in poll.poll():
                 number, opened, connection = connections[fd]
                 try:
                     if connection.recv(1024):
                         continue
-                    by = b"fin"
+                    detail = b"fin"
                 except BlockingIOError:
                     continue
                 except OSError:
-                    by = b"reset"
-                os.write(1, RECORD.pack(CLOSED, 0, number, opened, monotonic(), by))
+                    detail = b"reset"
+                os.write(1, RECORD.pack(CLOSED, 0, number, opened, monotonic(), detail))
                 del connections[fd]
                 connection.close()
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import socket
 
 ANCILLARY_BYTES = 64
-"""Room for a stamp in `recvmsg`."""
+"""The size of the ancillary buffer that `recvmsg` needs for a timestamp."""
 
 _SOL_SOCKET = 1
 _SO_TIMESTAMPNS = 35  # socket(7); not in the socket module

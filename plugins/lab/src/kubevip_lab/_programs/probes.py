@@ -43,7 +43,7 @@ _GIVE_UP_SECONDS = 1.0
 class ProbeSender(Protocol):
     """Sends probes of one protocol from one host."""
 
-    def ask(self, number: int) -> None:
+    def send_probe(self, number: int) -> None:
         """Send probe `number`. Never blocks, and does not raise if the target is unreachable."""
 
     def read_answers(self, ahead: float) -> None:
@@ -53,7 +53,7 @@ class ProbeSender(Protocol):
 class IcmpSender:
     """Sends echo requests (RFC 792) from a raw socket, and matches replies by their sequence number."""
 
-    COUNT = 8192
+    COUNT = 8192  # the number of prebuilt packets; sequence numbers wrap around after that
 
     def __init__(self, sender_id: int, address: str, sender: socket.socket, records: Records) -> None:
         self._sender_id = sender_id
@@ -72,7 +72,7 @@ class IcmpSender:
         total = (total & 0xFFFF) + (total >> 16)
         return struct.pack("!BBHHH", _ECHO_REQUEST, 0, ~total & 0xFFFF, self._id, sequence)
 
-    def ask(self, number: int) -> None:
+    def send_probe(self, number: int) -> None:
         """Send one echo request."""
         index = number % self.COUNT
         self._number[index] = number
@@ -123,7 +123,7 @@ class ArpSender:
         self._number = [0] * self._COUNT
         self._sent = [0.0] * self._COUNT
 
-    def ask(self, number: int) -> None:
+    def send_probe(self, number: int) -> None:
         """Broadcast one request."""
         index = number % self._COUNT
         self._number[index] = number
@@ -142,6 +142,7 @@ class ArpSender:
                 return
             except OSError:
                 continue
+            # Accept only an ARP reply about the target that is addressed to this host.
             if len(frame) < 42 or frame[20:22] != b"\0\2" or frame[28:32] != self._target or frame[32:38] != self._mac:
                 continue
             index = frame[41] - self._FIRST
@@ -159,13 +160,13 @@ class HttpSender:
         self._target = (address, port)
         self._request = f"GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode()
         self._connecting: dict[int, tuple[int, float, socket.socket]] = {}  # in the order of their probes
-        self._asked: dict[int, tuple[int, float, socket.socket]] = {}
+        self._awaiting_reply: dict[int, tuple[int, float, socket.socket]] = {}
         self.epoll = select.epoll()
 
-    def ask(self, number: int) -> None:
+    def send_probe(self, number: int) -> None:
         """Open one connection, and close the connections that waited too long."""
         now = monotonic()
-        for waiting in (self._connecting, self._asked):
+        for waiting in (self._connecting, self._awaiting_reply):
             while waiting:
                 fd, (_, sent, connection) = next(iter(waiting.items()))
                 if now - sent < _GIVE_UP_SECONDS:
@@ -187,7 +188,7 @@ class HttpSender:
         except OSError as error:
             self._end(probe, error, now)
         else:
-            self._asked[fd] = probe
+            self._awaiting_reply[fd] = probe
             self.epoll.register(fd, select.EPOLLIN)
 
     def read_answers(self, ahead: float) -> None:
@@ -196,22 +197,25 @@ class HttpSender:
             self._advance(fd, monotonic(), ahead)
 
     def _advance(self, fd: int, now: float, ahead: float) -> None:
-        if (probe := self._connecting.pop(fd, None)) is not None:
+        probe = self._connecting.pop(fd, None)
+        if probe is not None:
+            _, _, connection = probe
             try:
-                probe[2].send(self._request)
+                connection.send(self._request)
             except OSError as error:
                 self._end(probe, error, now)
             else:
-                self._asked[fd] = probe
+                self._awaiting_reply[fd] = probe
                 self.epoll.modify(fd, select.EPOLLIN)
-        elif (probe := self._asked.pop(fd, None)) is not None:
+        elif (probe := self._awaiting_reply.pop(fd, None)) is not None:
             number, sent, connection = probe
             try:
                 answer, ancillary, _, _ = connection.recvmsg(1024, ANCILLARY_BYTES)
             except OSError as error:
                 self._end(probe, error, now)
                 return
-            if body := answer.partition(b"\r\n\r\n")[2].strip():
+            body = answer.partition(b"\r\n\r\n")[2].strip()
+            if body:
                 self._records.add(ANSWERED, 0, number, sent, received_at(ancillary, ahead), body[:16])
             connection.close()
 
@@ -227,7 +231,7 @@ def run(senders: list[tuple[ProbeSender, int]], records: Records, interval: floa
     """Let each sender probe at its own multiple of the tick, until the reader closes the pipe."""
     start = monotonic() + interval
     tick = 0
-    asked = [0] * len(senders)
+    sent_counts = [0] * len(senders)
     connecting = [sender for sender, _ in senders if isinstance(sender, HttpSender)]
     while True:
         due = start + tick * interval
@@ -244,8 +248,8 @@ def run(senders: list[tuple[ProbeSender, int]], records: Records, interval: floa
             tick = max(tick, math.floor((now - start) / interval))
         for index, (sender, every) in enumerate(senders):
             if tick % every == 0:
-                sender.ask(asked[index])
-                asked[index] += 1
+                sender.send_probe(sent_counts[index])
+                sent_counts[index] += 1
         records.flush(now)
         tick += 1
 

@@ -1,7 +1,7 @@
-"""Fetches pages on this host every second, and regularly prints how many responses arrived and which were wrong.
+"""Fetches kubevip's metrics and status page every second for `kubevip lab soak`, and counts the wrong responses.
 
-Each argument is WORD=URL. A response is correct if it is complete, has status 200 and contains the word. Each output
-line is a JSON object with the totals so far.
+Each argument is WORD=URL. A response is correct if it is complete, has status 200 and contains the word. Every few
+seconds the program prints a JSON object with the totals so far.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import urllib.request
 READ_SECONDS = 1.0
 REPORT_SECONDS = 5.0
 ANSWER_SECONDS = 10.0
-MAX_WRONG = 20  # are printed with their reasons
+MAX_WRONG = 20  # how many wrong responses are printed with their reasons
 
 
 def find_fault(url: str, word: str) -> str:
@@ -38,7 +38,8 @@ def main(pages: list[str]) -> None:
         for page in pages:
             word, _, url = page.partition("=")
             began = time.monotonic()
-            if fault := find_fault(url, word):
+            fault = find_fault(url, word)
+            if fault:
                 wrong.append(f"{time.strftime('%H:%M:%S', time.gmtime())} {fault}")
             answers = answers + 1
             longest = max(longest, time.monotonic() - began)

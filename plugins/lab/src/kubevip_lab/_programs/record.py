@@ -1,6 +1,6 @@
-"""The fixed-size records that probers write to their pipe. Uses the standard library only.
+"""The binary records in which the lab's probers report their results through a pipe. Uses the standard library only.
 
-A record has these fields:
+A prober is a process that pings a virtual IP, or connects to it, to measure outages. A record has these fields:
 
 - `kind`: one of the constants below.
 - `sender_id`: the index of the sender within its process.
@@ -31,7 +31,7 @@ CLOSED = b"c"
 """A held connection ended. It opened at `sent` and ended at `received`; `by` is "fin" or "reset"."""
 
 LATE = b"l"
-"""The prober itself was late: probe due at `sent`, asked at `received`."""
+"""The prober itself was late: a probe was due at `sent`, but went out at `received`."""
 
 
 class Records:

@@ -18,8 +18,8 @@ from time import monotonic
 from kubevip_lab._programs.record import ANSWERED, RECORD
 
 _REQUESTS = 100  # on one connection
-_SECONDS = 1.0
-_GRACE_SECONDS = 2.0
+_REPORT_SECONDS = 1.0
+_CONNECT_SECONDS = 2.0
 
 
 class Storm:
@@ -28,7 +28,7 @@ class Storm:
     def __init__(self, address: str, port: int) -> None:
         self._target = (address, port)
         self._request = f"GET / HTTP/1.1\r\nHost: {address}\r\n\r\n".encode()
-        self._left: dict[int, int] = {}
+        self._requests_left: dict[int, int] = {}
         self._sockets: dict[int, socket.socket] = {}
         self._poll = select.epoll()
         self.answered = 0
@@ -36,13 +36,13 @@ class Storm:
     def connect(self) -> None:
         """Open one more connection; after a failure `serve` tries again."""
         try:
-            connection = socket.create_connection(self._target, _GRACE_SECONDS)
+            connection = socket.create_connection(self._target, _CONNECT_SECONDS)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.sendall(self._request)
         except OSError:
             return
         self._sockets[connection.fileno()] = connection
-        self._left[connection.fileno()] = _REQUESTS
+        self._requests_left[connection.fileno()] = _REQUESTS
         self._poll.register(connection, select.EPOLLIN)
 
     def serve(self, seconds: float, count: int) -> None:
@@ -59,13 +59,13 @@ class Storm:
         try:
             is_open = bool(connection.recv(4096))
             self.answered += is_open
-            self._left[fd] -= 1
-            if is_open and self._left[fd]:
+            self._requests_left[fd] -= 1
+            if is_open and self._requests_left[fd]:
                 connection.sendall(self._request)
                 return
         except OSError:
             pass  # reset, by a proxy that stops
-        del self._sockets[fd], self._left[fd]
+        del self._sockets[fd], self._requests_left[fd]
         connection.close()
 
 
@@ -78,7 +78,7 @@ def main() -> None:
     while True:
         began = monotonic()
         before = storm.answered
-        storm.serve(_SECONDS, count)
+        storm.serve(_REPORT_SECONDS, count)
         os.write(1, RECORD.pack(ANSWERED, 0, storm.answered - before, began, monotonic(), b""))
 
 

@@ -1,4 +1,4 @@
-"""Detects an overloaded machine, on which a late result says little about the product."""
+"""Detects an overloaded machine, so that a timeout in `kubevip lab` is not blamed on the program under test."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ BUSY_LOAD = 1.5
 def busy_note() -> str:
     """Return a note on this machine's load for a message about a timeout; "" when the load is low."""
     load = os.getloadavg()[0]
-    processors = len(os.sched_getaffinity(0))
-    if load <= BUSY_LOAD * processors:
+    cpus = len(os.sched_getaffinity(0))
+    if load <= BUSY_LOAD * cpus:
         return ""
     return (
-        f" (this machine is busy: load {load:.1f} on {processors} processor{'s' if processors > 1 else ''}; "
+        f" (this machine is busy: load {load:.1f} on {cpus} processor{'s' if cpus > 1 else ''}; "
         "try again when it is idle)"
     )

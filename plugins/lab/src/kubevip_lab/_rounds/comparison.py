@@ -1,4 +1,8 @@
-"""Compares the measurements of several subjects and faults, as JSON rows and as a table."""
+"""Compares the outages that `kubevip lab failover` measured for several faults, as JSON rows and as a table.
+
+A subject is a program under test. The first subject is kubevip, and the second, if any, is a peer such as keepalived.
+`Figures` has the results of one subject for one fault, which was repeated in several rounds.
+"""
 
 from __future__ import annotations
 
@@ -48,31 +52,31 @@ def compare(figures: Iterable[Figures]) -> list[Row]:
     return [
         row
         for fault, measured in by_fault.items()
-        for asked in ("ping", "HTTP")
-        for row in _rows(f"{fault}, {asked}", measured, asked)
+        for protocol in ("ping", "HTTP")
+        for row in _rows(f"{fault}, {protocol}", measured, protocol)
     ]
 
 
-def _rows(case: str, measured: Sequence[Figures], asked: str) -> list[Row]:
-    medians = [median(_outages(each.rounds, asked)) for each in measured]
+def _rows(case: str, measured: Sequence[Figures], protocol: str) -> list[Row]:
+    medians = [median(_outages(each.rounds, protocol)) for each in measured]
     has_peer = len(measured) > 1
     return [
         Row(
             case=case,
             subject=each.subject,
-            median=round(middle, 1),
-            worst=max(_outages(each.rounds, asked)),
+            median=round(median_ms, 1),
+            worst=max(_outages(each.rounds, protocol)),
             unit="ms",
             two_holders=each.two_holders_ms,
             peer=measured[1].subject if has_peer and index == 0 else None,
-            ratio=round(middle / medians[1], 2) if has_peer and index == 0 and medians[1] else None,
+            ratio=round(median_ms / medians[1], 2) if has_peer and index == 0 and medians[1] else None,
         )
-        for index, (each, middle) in enumerate(zip(measured, medians, strict=True))
+        for index, (each, median_ms) in enumerate(zip(measured, medians, strict=True))
     ]
 
 
-def _outages(rounds: Sequence[Round], asked: str) -> list[float]:
-    return [each.outage_ms if asked == "ping" else each.tcp_outage_ms for each in rounds]
+def _outages(rounds: Sequence[Round], protocol: str) -> list[float]:
+    return [each.outage_ms if protocol == "ping" else each.tcp_outage_ms for each in rounds]
 
 
 @frozen(kw_only=True)

@@ -1,4 +1,9 @@
-"""`kubevip lab failover`: injects the same fault repeatedly, and measures the outages that a client sees."""
+"""`kubevip lab failover`: injects the same fault repeatedly, and measures the outages that a client sees.
+
+Each round injects the fault into the holder (the node that has the virtual IP), waits for the failover, and repairs the
+fault. Meanwhile probers send pings, ARP and HTTP requests, and `Watch` collects the replies. A silence is a period
+without a reply. The subject is the program under test.
+"""
 
 from __future__ import annotations
 
@@ -121,12 +126,12 @@ def measure(
 
 def _find_silences(result: Round, at: float) -> Iterator[tuple[float, str, str]]:
     """Yield when the client's longest silences began and ended, in wall-clock seconds."""
-    for what, after, outage in (
+    for protocol, after, outage in (
         ("ping", result.outage_after_ms, result.outage_ms),
         ("HTTP", result.tcp_outage_after_ms, result.tcp_outage_ms),
     ):
-        yield at + after / 1000, CLIENT, f"the longest silence to {what} begins"
-        yield at + (after + outage) / 1000, CLIENT, f"the longest silence to {what} ends after {outage} ms"
+        yield at + after / 1000, CLIENT, f"the longest silence to {protocol} begins"
+        yield at + (after + outage) / 1000, CLIENT, f"the longest silence to {protocol} ends after {outage} ms"
 
 
 def _find_arp_claims(lab: Lab, watch: Watch) -> Iterator[tuple[float, str, str]]:

@@ -1,6 +1,8 @@
-"""The faults that the lab can inject into the holder of an address, and their repairs.
+"""The faults that `kubevip lab` can inject into a node of its test network, and their repairs.
 
 Each fault has two functions, `inject` and `repair`. After `repair`, the nodes recover without further help.
+`lab.subject` is the program under test. In kubevip, the control process runs the election, and its parent process, the
+keeper, restarts it.
 """
 
 from __future__ import annotations
@@ -61,7 +63,8 @@ def _terminate(lab: Lab, node: str) -> None:
 
 def _freeze(lab: Lab, node: str) -> None:
     daemon = lab.subject.daemons[node]
-    if not (tree := daemon.tree()):
+    tree = daemon.tree()
+    if not tree:
         raise KubevipError(f"{lab.subject.name} does not run on {node}")
     send(tree, signal.SIGSTOP)
     send(set(daemon.tree()) - set(tree), signal.SIGSTOP)  # forked before their parent was stopped

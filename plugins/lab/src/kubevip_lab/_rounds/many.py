@@ -1,4 +1,9 @@
-"""`kubevip lab many`: measures the outage of each of thousands of addresses when their holder dies or stops."""
+"""`kubevip lab many`: measures the outage of each of thousands of virtual IPs when their node crashes or stops.
+
+The command waits until the test cluster holds all addresses, measures its idle CPU usage, and then injects each fault
+into the node with the most addresses. A `Pinger` on the client measures the outages. `lab.subject` is the program under
+test: kubevip, or keepalived for comparison.
+"""
 
 from __future__ import annotations
 
@@ -93,10 +98,10 @@ class Many(Result):
     @property
     def is_good(self) -> bool:
         """Whether kubevip held all addresses, kept them under stress, and all moved, each to one node."""
-        ours = self.cases[0]
-        if ours.stress is not None and not ours.stress.is_good:
+        kubevip_case = self.cases[0]
+        if kubevip_case.stress is not None and not kubevip_case.stress.is_good:
             return False
-        return not ours.problem and not any(move.missing or move.two_holders_ms for move in ours.moves)
+        return not kubevip_case.problem and not any(move.missing or move.two_holders_ms for move in kubevip_case.moves)
 
 
 def measure_many(
@@ -159,7 +164,7 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
     control = lab.subject.control_process(node)
     tenures = lab.subject.counters().tenures if isinstance(lab.subject, Kubevip) else {}
     has_many_groups = sum(holder == node for holder, _ in tenures) > WIDE_SAMPLE
-    pinger.watch_over(mac, may_be_in_parts=fault == "term" and has_many_groups)
+    pinger.watch_over(mac, may_move_in_batches=fault == "term" and has_many_groups)
     pinger.pump(_BEFORE_SECONDS)
     pinger.begin(monotonic())
     if fault == "crash":
@@ -198,15 +203,15 @@ def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
 
     Unlike a power failure, this lets the kernel close the processes' connections, as after a real crash.
     """
-    ends = [open_pidfd(pid) for pid in tree]
+    pidfds = [open_pidfd(pid) for pid in tree]
     try:
         send(tree, signal.SIGSTOP)  # so that no process can react to the death of another
         send(tree, signal.SIGKILL)
-        pinger.pump(_EXIT_SECONDS, lambda: len(select.select(ends, (), (), 0)[0]) == len(ends))
+        pinger.pump(_EXIT_SECONDS, lambda: len(select.select(pidfds, (), (), 0)[0]) == len(pidfds))
         lab.network.cut(node)
     finally:
-        for end in ends:
-            os.close(end)
+        for pidfd in pidfds:
+            os.close(pidfd)
 
 
 def _describe_move(move: Move) -> str:
@@ -225,14 +230,14 @@ def _wait_until_ready(lab: Lab, show: Show, pinger: Pinger, seconds: float) -> N
     """
     start = monotonic()
     trouble = "?"
-    said = 0
+    reported_periods = 0
     while trouble and monotonic() < start + seconds:
         pinger.pump(_PAUSE_SECONDS)
         silent = pinger.unanswered()
         trouble = f"{silent} addresses do not answer" if silent else lab.subject.trouble()
-        if trouble and (periods := int((monotonic() - start) / _REPORT_SECONDS)) > said:
+        if trouble and (periods := int((monotonic() - start) / _REPORT_SECONDS)) > reported_periods:
             show.report_progress(f"{lab.subject.name}: still waiting: {trouble}")
-            said = periods
+            reported_periods = periods
     if trouble:
         raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")
 

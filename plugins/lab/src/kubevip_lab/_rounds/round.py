@@ -1,4 +1,9 @@
-"""Runs one round: injects a fault into the holder, waits for the failover, repairs the fault and measures."""
+"""Runs one round of a failover test: injects a fault, waits for the failover, repairs the fault, and measures.
+
+The fault hits the holder, which is the node that has the virtual IP. Probers on other hosts send pings, ARP and HTTP
+requests all the time, and `Watch.pump` collects their replies while this module waits. `lab.subject` is the program
+under test.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +34,14 @@ HOLD_SECONDS = 0.5
 START_SECONDS = 30.0
 
 _MAX_UNREAD = 1000  # a third of a second, at the shortest interval
-_STEADY_SECONDS = 0.3
-_STEADIER_SECONDS = 5.0  # on a busy machine the probers themselves may be too slow for a while
+_STEADY_SECONDS = 0.3  # for how long replies must arrive before the state counts as stable
+_MAX_SETTLE_SECONDS = 5.0  # on a busy machine the probers themselves may be too slow for a while
 _BEFORE_SECONDS = 0.2
 _PAUSE_SECONDS = 0.05  # between two status requests
 _REPORT_SECONDS = 4.0
 _AFTER_SECONDS = 0.3
 _FLUSH_SECONDS = 0.1  # longer than a prober buffers its records
-_STAY_SECONDS = 3.0
+_STAY_SECONDS = 3.0  # after this time, the old holder may count as the new one
 
 
 @frozen(kw_only=True)
@@ -100,7 +105,7 @@ def wait_until_ready(
     :raises KubevipError: the nodes are not ready within `seconds`, or a daemon has exited.
     """
     end = monotonic() + seconds
-    said = ""
+    last_reported = ""
 
     def is_worth_checking() -> bool:
         return any(daemon.pid is None for daemon in lab.subject.daemons.values()) or (
@@ -121,9 +126,9 @@ def wait_until_ready(
         if monotonic() >= end:
             trouble = trouble or f"{holder or 'an unknown host'} answers for the address, and is not a node"
             raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")
-        if trouble and trouble != said:
+        if trouble and trouble != last_reported:
             report_line(f"still waiting: {trouble}")
-            said = trouble
+            last_reported = trouble
         watch.pump(_PAUSE_SECONDS)
 
 
@@ -176,8 +181,9 @@ def run_round(
         after = successor() if is_taken else None
         report_line(f"{after} answers now" if after else f"no node took over from {holder} within {timeout:.0f} s")
         watch.pump(hold)
-        watch.pump(_STEADIER_SECONDS, lambda: not is_taken or not watch.unanswered(_STEADY_SECONDS, others))
+        watch.pump(_MAX_SETTLE_SECONDS, lambda: not is_taken or not watch.unanswered(_STEADY_SECONDS, others))
         ended = [each.received for each in held.since(started, CLOSED)] if held else []
+
     unanswered = watch.unanswered(_STEADY_SECONDS, others)
     repaired = monotonic()
     report_line(f"{holder} {fault.undone}; waiting until all nodes are ready")

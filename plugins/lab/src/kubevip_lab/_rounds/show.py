@@ -1,4 +1,7 @@
-"""Shows progress and results: lines in a pipe, a live table on a terminal, nothing with `--json`."""
+"""Prints the progress and results of `kubevip lab`: plain lines in a pipe, or a live table on a terminal.
+
+With `--json`, nothing is shown until the end. Each row of the table is a round: one fault, and the outage it caused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""`kubevip lab many --stress`: checks that no address moves during edits, status requests and full CPU load."""
+"""`kubevip lab many --stress`: checks that no virtual IP moves during edits, status requests and full CPU load.
+
+No fault is injected, so any election or lost lease is a failure. A tenure is an unbroken period in which one node holds
+its addresses. The fence is the firewall rules that block an address unless its lease is renewed in time.
+"""
 
 from __future__ import annotations
 
@@ -68,11 +72,12 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds
 
     :raises KubevipError: a daemon does not answer when the lab reads its counts.
     """
-    first = newest = nodes.counters()
+    first = nodes.counters()
+    newest = first
     holders = list(pinger.holders)
     changes = 0
     lapses = 0
-    asked = cycle(nodes.state.values())
+    state_dirs = cycle(nodes.state.values())
     answers = list[bool]()
     reported_at = began = monotonic()
     pinger.begin(began)
@@ -81,7 +86,7 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds
             for file in nodes.files:
                 _toggle_extra_address(file)
             while (now := monotonic()) < min(changed_at + CHANGE_SECONDS, began + seconds):
-                answers.append(_read_status(client, pinger, next(asked)))
+                answers.append(_read_status(client, pinger, next(state_dirs)))
                 pinger.pump(now + STATUS_SECONDS - monotonic())
             before = newest
             newest = nodes.counters()

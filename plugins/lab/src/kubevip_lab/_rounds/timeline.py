@@ -1,4 +1,7 @@
-"""Merges captured frames with the nodes' logs, to show where the time of a failover went."""
+"""Merges captured Ethernet frames with the nodes' logs, to show where the time of a failover went.
+
+`kubevip lab failover --logs DIR` writes one such timeline for each fault that it injects into its test network.
+"""
 
 from __future__ import annotations
 

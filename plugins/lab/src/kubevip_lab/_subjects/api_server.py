@@ -1,6 +1,6 @@
-"""Runs the Kubernetes API server for a lab whose nodes elect by a Lease.
+"""Runs a Kubernetes API server in the test network of `kubevip lab`, for nodes that elect their leader by a Lease.
 
-The server has its own host on the lab's switch, so a node whose link is cut cannot reach it.
+The server has its own host (a network namespace) on the lab's switch, so a node whose link is cut cannot reach it.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ def open_api_server(
         process = host.start(arguments, output=subprocess.PIPE, errors=errors)
     try:
         kubeconfig, version = _read_kubeconfig_and_version(process, log)
-        what = "the fake Kubernetes API server" if version == "fake" else f"kube-apiserver {version}"
-        yield ApiServer(kubeconfig=kubeconfig, description=f"{what} runs on {HOST} {ADDRESS}:{PORT}")
+        kind = "the fake Kubernetes API server" if version == "fake" else f"kube-apiserver {version}"
+        yield ApiServer(kubeconfig=kubeconfig, description=f"{kind} runs on {HOST} {ADDRESS}:{PORT}")
     finally:
         process.terminate()  # it ends its own children
         try:
@@ -81,9 +81,9 @@ def _read_kubeconfig_and_version(process: subprocess.Popen[bytes], log: Path) ->
     ready, _, _ = select.select([process.stdout], [], [], _START_SECONDS)
     line = process.stdout.readline() if ready else b""
     try:
-        said = json.loads(line)
-        return Path(str(said["kubeconfig"])), str(said["version"])
+        info = json.loads(line)
+        return Path(str(info["kubeconfig"])), str(info["version"])
     except (ValueError, KeyError, TypeError):
-        words = log.read_text(errors="replace").strip().splitlines()[-1:] or ["it gave no reason"]
-        hint = f"; {how_to_install('lab', 'k8s')}" if "No module named" in words[0] else ""
-        raise KubevipError(f"the API server did not start: {words[0]}{hint}") from None
+        last_lines = log.read_text(errors="replace").strip().splitlines()[-1:] or ["it gave no reason"]
+        hint = f"; {how_to_install('lab', 'k8s')}" if "No module named" in last_lines[0] else ""
+        raise KubevipError(f"the API server did not start: {last_lines[0]}{hint}") from None

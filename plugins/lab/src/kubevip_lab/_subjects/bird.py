@@ -1,4 +1,7 @@
-"""Runs BIRD as a real router between the client and the nodes. It learns the virtual IPs only by BGP."""
+"""Runs BIRD as a real router in the test network of `kubevip lab`, between the client and the nodes.
+
+The router learns the virtual IPs only by BGP, so the client reaches an address only while a node advertises it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ def find_bird() -> str:
 
 
 def make_bird(host: Host, directory: Path, protocols: str) -> Daemon:
-    """Return a BIRD for a host, not started, whose BFD is 100 ms x 3; `protocols` is the rest of its configuration."""
+    """Return a BIRD daemon for a host, not yet started. `protocols` is appended to its configuration."""
     file = directory / f"{host.name}-bird.conf"
     file.write_text(
         f"router id {host.address}; log stderr all;\nprotocol device {{}}\n"

@@ -1,6 +1,6 @@
-"""Runs the etcd server for a lab whose nodes elect through etcd.
+"""Runs an etcd server in the test network of `kubevip lab`, for nodes that elect their leader through etcd.
 
-The server has its own host on the lab's switch, so a node whose link is cut cannot reach it.
+The server has its own host (a network namespace) on the lab's switch, so a node whose link is cut cannot reach it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Runs keepalived as the subject, for comparison: one VRRP instance on each node, tuned for fast failover.
+"""Runs keepalived as the program under test (the subject) of `kubevip lab`, to compare its failover with kubevip's.
 
-keepalived does no load balancing here. A small web server on every node (`Plan.serves_on_nodes`) serves the port.
+Each node has one VRRP instance, tuned for fast failover. keepalived does no load balancing here. A small web server on
+every node (`Plan.serves_on_nodes`) serves the port.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _FIRST_PRIORITY = 254  # a high priority shortens a backup's extra wait (RFC 956
 
 @define
 class Keepalived(Subject):
-    """One keepalived a node; its file and log are `keepalived-NODE.conf` and `keepalived-NODE.log`."""
+    """Runs keepalived on each node. Its configuration and log are `keepalived-NODE.conf` and `keepalived-NODE.log`."""
 
     name: str = "keepalived"
 

@@ -1,6 +1,7 @@
-"""Runs kube-vip as the subject: control-plane mode with ARP, a Lease election and its default timing.
+"""Runs kube-vip as the program under test (the subject) of `kubevip lab`, to compare its failover with kubevip's.
 
-kube-vip does no load balancing here. A small web server on every node (`Plan.serves_on_nodes`) serves the port.
+kube-vip runs in control-plane mode with ARP, a Lease election and its default timing. It does no load balancing here. A
+small web server on every node (`Plan.serves_on_nodes`) serves the port.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 @define
 class KubeVip(Subject):
-    """One `kube-vip manager` a node; its log is `NODE.log`."""
+    """Runs `kube-vip manager` on each node. Its log is `NODE.log`."""
 
     name: str = "kube-vip"
 

@@ -1,4 +1,10 @@
-"""kubevip itself as the subject: the real `kubevip run` on every node, with a configuration file of its own."""
+"""Runs kubevip as the program under test (the subject) of `kubevip lab`: the real `kubevip run` on every node.
+
+This module writes each node's configuration from the `Plan` of the test network, and reads the nodes' status. A group
+is a set of virtual IPs that fail over together, and a tenure is an unbroken period in which one node holds a group. The
+fence is the firewall rules that block a virtual IP unless its lease is renewed in time. The keeper is kubevip's parent
+process.
+"""
 
 from __future__ import annotations
 
@@ -136,10 +142,10 @@ class Setup:
 
 @define
 class Kubevip(Subject):
-    """One `kubevip run` a node; its file, log and state directory are `NODE.yaml`, `NODE.log` and `NODE/`."""
+    """Runs `kubevip run` on each node. Its configuration, log and state are `NODE.yaml`, `NODE.log` and `NODE/`."""
 
     name: str = "kubevip"
-    state: dict[str, Path] = field(factory=dict[str, "Path"])
+    state: dict[str, Path] = field(factory=dict[str, "Path"])  # each node's state directory
     files: list[Path] = field(factory=list["Path"])
     services: int = 0
     listeners: int = 0
@@ -178,20 +184,20 @@ class Kubevip(Subject):
 
         :raises KubevipError: a daemon does not answer, or refuses.
         """
-        for place in self.state.values():
-            Client(place).request("reload")
+        for state_dir in self.state.values():
+            Client(state_dir).request("reload")
 
     def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
         """Return the command `kubevip move` for a group."""
-        place = str(self.state[node])
-        return (sys.executable, "-P", "-m", "kubevip", "move", group_name(number), to, "--state-dir", place)
+        state_dir = str(self.state[node])
+        return (sys.executable, "-P", "-m", "kubevip", "move", group_name(number), to, "--state-dir", state_dir)
 
     def counters(self) -> Counters:
         """Ask every node for its counts.
 
         :raises KubevipError: a daemon does not answer.
         """
-        answers = {node: read_status(Client(place).request("status")) for node, place in self.state.items()}
+        answers = {node: read_status(Client(state_dir).request("status")) for node, state_dir in self.state.items()}
         return Counters(
             term=max(election.term or 0 for it in answers.values() for election in it.elections),
             tenures={
@@ -220,7 +226,8 @@ class Kubevip(Subject):
                     return f"{node} hears {election.voters_heard} of {election.voters} members of {election.name}"
                 if election.waiting:
                     return f"{node} does not take part in {election.name}: {election.waiting}"
-            if down := [it for it in status.peers if it.state != "established"]:
+            down = [it for it in status.peers if it.state != "established"]
+            if down:
                 return f"{node} does not peer with the router: {down[0].problem or 'connecting'}"
             if len(status.vips) < self.services:
                 return f"{node} knows {len(status.vips)} virtual IPs, and there are {self.services} Services"
@@ -230,11 +237,11 @@ class Kubevip(Subject):
                 if not group.leader:
                     return f"{node} knows no leader of {group.name}: {group.problem or 'waiting'}"
                 leaders.setdefault(group.name, set()).add(group.leader)
-            led = {group.name for group in status.groups if group.is_leading}
+            leading = {group.name for group in status.groups if group.is_leading}
             for vip in status.vips:
-                if vip.group in led and not vip.is_held:
+                if vip.group in leading and not vip.is_held:
                     return f"{node} leads {vip.group} and does not hold {vip.name}: {vip.health.reason}"
-            if led and (listening := sum(it.is_listening for it in status.listeners)) < self.listeners:
+            if leading and (listening := sum(it.is_listening for it in status.listeners)) < self.listeners:
                 return f"{node} listens for {listening} of {self.listeners} Services"
         split = [f"{', '.join(sorted(names))} in {group}" for group, names in leaders.items() if len(names) > 1]
         return f"the nodes follow different leaders: {split[0]}" if split else ""
@@ -294,9 +301,9 @@ def make_keys(plan: Plan, directory: Path) -> Path:
 
 
 def _run_keys_command(*words: str) -> None:
-    made = subprocess.run([*THIS_INSTALLATION, "raft", "keys", *words], capture_output=True, text=True, check=False)
-    if made.returncode:
-        raise KubevipError(f"cannot create the nodes' certificates: {made.stderr.strip()}; or try --insecure")
+    result = subprocess.run([*THIS_INSTALLATION, "raft", "keys", *words], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise KubevipError(f"cannot create the nodes' certificates: {result.stderr.strip()}; or try --insecure")
 
 
 def original_file(plan: Plan, node: str, pki: Path | None = None) -> str:

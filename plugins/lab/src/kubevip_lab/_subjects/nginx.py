@@ -1,4 +1,7 @@
-"""Runs a real nginx on every node. It plays a user's own service, which the virtual IP must follow."""
+"""Runs a real nginx on every node of `kubevip lab`. It plays a user's own service, which the virtual IP must follow.
+
+The fault "nginx" kills the server on the node that holds the address, and a health check must then move the address.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,11 @@ def open_nginx(lab: Lab, directory: Path) -> Generator[None]:
     try:
         for node in lab.nodes:
             file = directory / f"{node}-nginx.conf"
-            folders = "".join(f"{name}_temp_path {directory}/nginx; " for name in _TEMPORARY)
+            temp_paths = "".join(f"{name}_temp_path {directory}/nginx; " for name in _TEMPORARY)
             # One process: a master would change its workers' user, which a user namespace refuses.
             file.write_text(
                 f"daemon off; master_process off; user root root; pid {pid_file(directory, node)}; events {{}}\n"
-                f"http {{ access_log off; {folders}server {{ listen {VIP_PORT}; return 200 {node}; }} }}\n"
+                f"http {{ access_log off; {temp_paths}server {{ listen {VIP_PORT}; return 200 {node}; }} }}\n"
             )
             arguments = [find_nginx(), "-e", "stderr", "-c", str(file)]
             log = directory / f"{node}-nginx.log"

@@ -1,4 +1,4 @@
-"""Other products that the same faults can be measured with."""
+"""The other products (peers) that `kubevip lab failover --against` can test with the same faults as kubevip."""
 
 from __future__ import annotations
 

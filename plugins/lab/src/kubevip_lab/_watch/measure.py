@@ -93,25 +93,25 @@ class Tracker:
 
     def stretches(self) -> list[Stretch]:
         """Return the finished and the open stretches, by their beginning."""
-        going_on = (
+        ongoing = (
             Stretch(address=address, host=host, start=start, end=end)
             for (address, host), (_, start, end) in self._open.items()
         )
-        return sorted((*self._done, *going_on), key=lambda each: (each.start, each.end))
+        return sorted((*self._done, *ongoing), key=lambda each: (each.start, each.end))
 
 
 def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overlap]:
     """Return the periods in which two hosts held one address. A `tolerance` above 0 ignores shorter periods."""
     found: list[Overlap] = []
-    going_on: dict[str, list[Stretch]] = {}
+    ongoing: dict[str, list[Stretch]] = {}
     for each in sorted(stretches, key=lambda stretch: stretch.start):
-        others = [other for other in going_on.get(each.address, []) if other.end >= each.start]
+        others = [other for other in ongoing.get(each.address, []) if other.end >= each.start]
         for other in others:
             end = min(each.end, other.end)
             if other.host != each.host and (not tolerance or end - each.start > tolerance):
                 hosts = (other.host, each.host)
                 found.append(Overlap(address=each.address, hosts=hosts, start=each.start, end=end))
-        going_on[each.address] = [*others, each]
+        ongoing[each.address] = [*others, each]
     return found
 
 

@@ -1,4 +1,6 @@
-"""A client that measures the outages of thousands of addresses, using packet sockets and prebuilt frames.
+"""Measures the outages of thousands of virtual IPs for `kubevip lab many`, with packet sockets and prebuilt frames.
+
+The holder of an address is the host that answers for it.
 
 The client keeps its own neighbour table, because the kernel's is limited to 1,024 entries. It sends each ping to the
 host that last announced the address. Pinging 3,000 addresses every few milliseconds would need more than one CPU. So
@@ -60,7 +62,7 @@ _BUFFER_BYTES = 32 << 20
 _SO_SNDBUFFORCE = 32
 _SO_RCVBUFFORCE = 33
 _BROADCAST = b"\xff" * 6
-_NOWHERE = b""
+_NO_HOLDER = b""
 _SURVEY = 1  # the identifier of a probe to all nodes; others have 0
 
 
@@ -69,15 +71,15 @@ class Outages:
 
     :param places: the indexes of those addresses, which are called the watched addresses.
     :param last: when each address answered last. `record_answer` updates this list.
-    :param may_be_in_parts: the old holder may release the addresses in batches.
+    :param may_move_in_batches: the old holder may release the addresses in batches.
     """
 
-    def __init__(self, old_holder: bytes, places: list[int], last: list[float], *, may_be_in_parts: bool) -> None:
+    def __init__(self, old_holder: bytes, places: list[int], last: list[float], *, may_move_in_batches: bool) -> None:
         self._old_holder = old_holder
         self._last = last
-        self._may_be_in_parts = may_be_in_parts
+        self._may_move_in_batches = may_move_in_batches
         self.places = places
-        count = min(len(places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
+        count = min(len(places), WIDE_SAMPLE if may_move_in_batches else SAMPLE)
         self.sample = [places[number * len(places) // count] for number in range(count)]
         """The watched addresses that are pinged all the time."""
         self.begin(monotonic())
@@ -86,7 +88,7 @@ class Outages:
         """Start measuring at `since`, and forget earlier replies."""
         count = len(self._last)
         self._since = since
-        self._left = list(self._last)  # the time of each address's last answer from its old holder
+        self._left_at = list(self._last)  # the time of each address's last answer from its old holder
         self.due = set(self.places)
         """The watched addresses that have no new holder yet."""
         self.came = [0.0] * count
@@ -100,7 +102,7 @@ class Outages:
         self._last[index] = at
         if index in self.due:
             if holder == self._old_holder:
-                self._left[index] = at
+                self._left_at[index] = at
             else:
                 self.came[index] = at
                 self.due.discard(index)
@@ -111,8 +113,8 @@ class Outages:
         The outage of an address that has no new holder lasts until now. If the addresses moved in batches, return only
         the outages of the sample and of the address that moved last.
         """
-        if self._may_be_in_parts and not self.due and self._went_in_parts():
-            last = max(self.came) - max(self._left[index] for index in self.places)
+        if self._may_move_in_batches and not self.due and self._moved_in_batches():
+            last = max(self.came) - max(self._left_at[index] for index in self.places)
             return [*(self.gaps[index] for index in self.sample), last]
         now = monotonic()
         found = list[float]()
@@ -126,12 +128,12 @@ class Outages:
             if index == nearest and index not in self.due:
                 found.append(self.gaps[index])
             else:
-                found.append(max((self.came[index] or now) - max(self._left[nearest], self._since), 0.0))
+                found.append(max((self.came[index] or now) - max(self._left_at[nearest], self._since), 0.0))
         return found
 
-    def _went_in_parts(self) -> bool:
+    def _moved_in_batches(self) -> bool:
         """Return whether the old holder went on answering for one address while another missed two probes."""
-        left = [self._left[index] for index in self.sample]
+        left = [self._left_at[index] for index in self.sample]
         return max(left) - min(left) > 2 * TICK_SECONDS * WIDE_SAMPLE / SAMPLED
 
 
@@ -157,18 +159,18 @@ class Pinger:
         self._answered_by: dict[tuple[int, int], bytes] = {}  # to the newest probes to all nodes
         self._tick = 0
         self._next = monotonic()
-        self.holders = [_NOWHERE] * count
+        self.holders = [_NO_HOLDER] * count
         """The neighbour table: the hardware address to which the pings for each address are sent."""
         self.last = [0.0] * count
         """When each address answered last."""
         self.awaited: set[int] = set()
         """Addresses that were announced and have not answered since."""
-        self.watch_over(_NOWHERE)
+        self.watch_over(_NO_HOLDER)
 
-    def watch_over(self, holder: bytes, *, may_be_in_parts: bool = False) -> None:
+    def watch_over(self, holder: bytes, *, may_move_in_batches: bool = False) -> None:
         """Watch the addresses of one holder from now on: they are expected to move."""
         places = [index for index, each in enumerate(self.holders) if each == holder]
-        self.outages = Outages(holder, places, self.last, may_be_in_parts=may_be_in_parts)
+        self.outages = Outages(holder, places, self.last, may_move_in_batches=may_move_in_batches)
         """The measurement of the watched addresses."""
         self._sampled = cycle(self.outages.sample)
         self.begin(monotonic())
@@ -192,7 +194,7 @@ class Pinger:
                 self.late_seconds = max(self.late_seconds, now - self._next)
                 self._next = max(self._next + TICK_SECONDS, now)
                 self._listen(self._sockets)
-                self._ask()
+                self._send_pings()
             select.select(self._sockets[1:], (), (), max(self._next - monotonic(), 0.0))
         self._listen(self._sockets)
         return is_done
@@ -212,7 +214,7 @@ class Pinger:
         for each in self._sockets:
             each.close()
 
-    def _ask(self) -> None:
+    def _send_pings(self) -> None:
         self._tick += 1
         for index in islice(self._sampled, min(SAMPLED, len(self.outages.sample))):
             self._send(index)

@@ -1,4 +1,8 @@
-"""Builds and parses the Ethernet frames of the pinger, which bypasses the kernel's neighbour table. Does no I/O."""
+"""Builds and parses the Ethernet frames with which `kubevip lab many` pings thousands of virtual IPs. Does no I/O.
+
+The lab builds whole frames, because the kernel's neighbour table is too small for that many addresses. An announcement
+is an ARP packet or a neighbour advertisement, by which a host says that it now holds an address.
+"""
 
 from __future__ import annotations
 
@@ -101,11 +105,9 @@ class Ipv6Pings:
             return None
         if frame[54] == _ND_NEIGHBOR_ADVERT and len(frame) >= 78:
             return ReceivedFrame(frame[62:78], frame[6:12], is_announcement=True)
-        return (
-            ReceivedFrame(frame[22:38], frame[6:12], False, *struct.unpack_from("!HH", frame, 58))
-            if frame[54] == _ICMP6_ECHO_REPLY
-            else None
-        )
+        if frame[54] != _ICMP6_ECHO_REPLY:
+            return None
+        return ReceivedFrame(frame[22:38], frame[6:12], False, *struct.unpack_from("!HH", frame, 58))
 
 
 def pings_of(address: IPv4Address | IPv6Address) -> Pings:

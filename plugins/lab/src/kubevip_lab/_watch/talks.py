@@ -1,4 +1,4 @@
-"""Opens connections through the virtual IP, to see which of them survive, fail or hang after a fault.
+"""Opens TCP connections through the virtual IP, so that `kubevip lab` can see which survive, fail or hang in a fault.
 
 Both ends of each connection are in this process. A third of the connections are busy, a third are idle, and on a third
 only the server sends. Each starts with a WebSocket upgrade, so that an HTTP load balancer relays it too.
@@ -21,8 +21,9 @@ if TYPE_CHECKING:
 
 KINDS = ("busy", "idle", "pushed")
 
-#: By kind: whether the client sends by itself or the server, how often, and what.
-_TALKS = {"busy": (True, 0.2, b"."), "pushed": (False, 0.2, b"."), "download": (False, 0.005, bytes(32_768))}
+#: The periodic traffic of each kind of connection: whether the client (or else the server) sends, the interval in
+#: seconds, and the data.
+_TRAFFIC = {"busy": (True, 0.2, b"."), "pushed": (False, 0.2, b"."), "download": (False, 0.005, bytes(32_768))}
 _UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 _CONNECT_SECONDS = 10.0
 
@@ -43,13 +44,13 @@ class End:
 
 
 class Talks:
-    """Servers and clients. Call `read` whenever `fileno` can be read, and `tick` often."""
+    """The TCP servers and clients of a test. Call `read` whenever `fileno` is readable, and call `tick` often."""
 
     def __init__(self) -> None:
         self._poll = select.epoll()
         self._servers: dict[int, socket.socket] = {}
         self._ends: dict[int, End] = {}
-        self._ticked_at = dict.fromkeys(_TALKS, 0.0)
+        self._ticked_at = dict.fromkeys(_TRAFFIC, 0.0)
 
     def fileno(self) -> int:
         """Return the descriptor to wait for."""
@@ -84,7 +85,7 @@ class Talks:
     def tick(self) -> None:
         """Send the periodic traffic that is due."""
         now = monotonic()
-        for kind, (is_client, seconds, data) in _TALKS.items():
+        for kind, (is_client, seconds, data) in _TRAFFIC.items():
             if now - self._ticked_at[kind] >= seconds:
                 self._ticked_at[kind] = now
                 for end in [it for it in self._ends.values() if it.kind == kind and bool(it.way) == is_client]:
@@ -94,7 +95,8 @@ class Talks:
     def read(self) -> None:
         """Handle everything that has arrived."""
         for fd, _ in self._poll.poll(0):
-            if (server := self._servers.get(fd)) is not None:
+            server = self._servers.get(fd)
+            if server is not None:
                 with suppress(OSError):
                     while True:
                         self._add(End(server.accept()[0]))
@@ -133,11 +135,11 @@ class Talks:
         end.longest_silence = max(end.longest_silence, now - (end.heard_at or now))
         end.heard_at = now
         end.received_bytes = end.received_bytes + len(data)
-        if end.way:
+        if end.way:  # a client
             end.has_answered |= b"?" in data
-        elif end.kind:
+        elif end.kind:  # a server, which echoes
             self._send(end, data)
-        else:
+        else:  # a server that gets the HTTP request
             end.kind = data.partition(b"/")[2].partition(b" ")[0].decode()
             self._send(end, b"HTTP/1.1 101 Switching Protocols\r\n" + _UPGRADE)
 

@@ -13,7 +13,7 @@ _NANOSECONDS = 1e9
 class Usage:
     """The resources that all threads of a process have used since they began, and the memory that it has now.
 
-    `switches` are context switches, voluntary or not. `written_bytes` were given to file systems that a disk is behind.
+    `switches` are context switches, voluntary or not. `written_bytes` were written to file systems on a disk.
     Of memory, `resident_bytes` counts all pages, `proportional_bytes` a page that n processes share by 1/n,
     and `private_bytes` the pages that no other process shares.
     """

@@ -1,4 +1,9 @@
-"""Watches the address from outside: starts the probers on their hosts and collects their records."""
+"""Starts the probers that test a virtual IP in `kubevip lab`, and collects their results.
+
+A prober sends pings, ARP or HTTP requests at a fixed rate from one host of the test network. Probers run in separate
+processes, which write a binary record of each reply to a pipe. There is no event loop: the lab calls `Watch.pump`
+whenever it waits, and `pump` reads those pipes.
+"""
 
 from __future__ import annotations
 
@@ -76,11 +81,11 @@ class Feed:
         if not read:
             raise KubevipError(f"a prober ended with status {self.process.wait()}: {self.process.args!r}")
         data = self._rest + read
-        whole = len(data) - len(data) % RECORD.size
-        for kind, sender_id, number, sent, received, by in RECORD.iter_unpack(data[:whole]):
+        complete_bytes = len(data) - len(data) % RECORD.size
+        for kind, sender_id, number, sent, received, by in RECORD.iter_unpack(data[:complete_bytes]):
             answer = ProbeRecord(number=number, sent=sent, received=received, by=by.rstrip(b"\0").decode())
             self.probers[int(sender_id)].records[kind].append(answer)
-        self._rest = data[whole:]
+        self._rest = data[complete_bytes:]
 
     @property
     def pipe(self) -> int:
@@ -211,13 +216,13 @@ class ProbeSpec:
 def open_watch(lab: Lab, interval: float) -> Generator[Watch]:
     """Start the probers of the virtual IP and of the TCP port on it; they are killed when left."""
     watch = Watch(client=lab.client, address=VIP, port=VIP_PORT, interval=interval)
-    seldom = max(round(_NODE_INTERVAL_SECONDS / interval), 1)
+    node_every = max(round(_NODE_INTERVAL_SECONDS / interval), 1)
     specs = [
         ProbeSpec("icmp", "icmp", icmp_socket(lab.client), 1, VIP),
         ProbeSpec("arp", "arp", arp_socket(lab.watcher), 1, VIP),
     ]
     for node in lab.nodes:
-        specs.append(ProbeSpec(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), seldom, VIP))
+        specs.append(ProbeSpec(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), node_every, VIP))
     http = (interval, f"http:{VIP_PORT}:1:{VIP}")
     with start_probers(watch, specs), watch.running("probes", http, {"http": Prober(interval=interval)}):
         yield watch

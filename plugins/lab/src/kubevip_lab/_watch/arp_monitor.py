@@ -1,6 +1,8 @@
-"""Finds the holders of each address by sending ARP probes on the switch and on each node's spy interface.
+"""Records which nodes answer ARP for each virtual IP, so that `kubevip lab` can detect outages and split brain.
 
-No fault affects a spy interface, so a split brain is visible even while a node's main link is down.
+The monitor probes on the test network's switch (the "wire"), and on an extra "spy" interface of each node. No fault
+affects a spy interface, so a split brain is visible even while a node's main link is down. A `Stretch` is a period in
+which one node answered, and an `Overlap` is a period in which two nodes did.
 """
 
 from __future__ import annotations
@@ -31,12 +33,12 @@ _WIRE_TOLERANCE_SECONDS = 0.005  # a reply may be queued this long in the switch
 
 
 @define
-class Witness:
-    """Collects the nodes' ARP replies for each address. Created by `open_witness`.
+class ArpMonitor:
+    """Collects the nodes' ARP replies for each address. Created by `open_arp_monitor`.
 
     `held` tracks the replies on the spy interfaces, and `wire` the replies on the switch. `own` tracks the replies for
-    each node's own address, which no fence blocks. `late_seconds` is the longest delay of the prober itself. `senders`
-    maps each prober's name to its kind ("wire", "spy", "own"), node and address.
+    each node's own address, which kubevip never blocks. `late_seconds` is the longest delay of the prober itself.
+    `senders` maps each prober's name to its kind ("wire", "spy", "own"), node and address.
     """
 
     lab: Lab
@@ -56,7 +58,8 @@ class Witness:
         while True:
             self.watch.pump(min(max(end - monotonic(), 0.0), _COLLECT_SECONDS))
             self._collect()
-            if (is_done := until()) or monotonic() >= end:
+            is_done = until()
+            if is_done or monotonic() >= end:
                 return is_done
 
     def wait_until_ready(self, seconds: float) -> None:
@@ -86,7 +89,7 @@ class Witness:
     def find_holders(self, vip: IPv4Address) -> list[str]:
         """Return the hosts that answered for an address on the wire in the last moments that were watched."""
         start = self._collected_at - max(_STEADY_SECONDS, _STEADY_PROBES * self.watch.interval)
-        return [host for (about, host), at in self._latest.items() if about == str(vip) and at > start]
+        return [host for (address, host), at in self._latest.items() if address == str(vip) and at > start]
 
     def overlaps(self) -> list[Overlap]:
         """Return all instants at which two nodes held an address."""
@@ -98,13 +101,14 @@ class Witness:
 
     def _collect(self) -> None:
         self._collected_at = monotonic()
-        for name, (kind, node, about) in self.senders.items():
+        trackers = {"spy": self.held, "own": self.own, "wire": self.wire}
+        for name, (kind, node, address) in self.senders.items():
             prober = self.watch.probers[name]
             for answer in prober.records[ANSWERED]:
-                host = self.lab.node_of(answer.by) or answer.by if kind == "wire" else node
-                {"spy": self.held, "own": self.own, "wire": self.wire}[kind].add(about, host, answer)
+                host = (self.lab.node_of(answer.by) or answer.by) if kind == "wire" else node
+                trackers[kind].add(address, host, answer)
                 if kind == "wire":
-                    self._latest[about, host] = answer.received
+                    self._latest[address, host] = answer.received
             for late in prober.records[LATE]:
                 self.late_seconds = max(self.late_seconds, late.received - late.sent)
             for records in prober.records.values():
@@ -112,9 +116,9 @@ class Witness:
 
 
 @contextmanager
-def open_witness(
+def open_arp_monitor(
     lab: Lab, vips: Sequence[IPv4Address], *, probes_own_address: bool = False, interval: float = INTERVAL_SECONDS
-) -> Generator[Witness]:
+) -> Generator[ArpMonitor]:
     """Give every node a spy interface, and probe the addresses during the block.
 
     :param probes_own_address: also probe each node's own address, on the same path and at the same time.
@@ -124,18 +128,18 @@ def open_witness(
     specs = list[ProbeSpec]()
     senders = dict[str, tuple[str, str, str]]()
 
-    def ask(kind: str, node: str, address: IPv4Address) -> None:
+    def add_prober(kind: str, node: str, address: IPv4Address) -> None:
         sender, every = (lab.network.spy_socket(node), _SPY_EVERY) if node else (arp_socket(lab.watcher), 1)
         specs.append(ProbeSpec(f"{kind} {node} {address}", "arp", sender, every, address))
         senders[specs[-1].name] = kind, node, str(address)
 
     for vip in vips:
-        ask("wire", "", vip)
+        add_prober("wire", "", vip)
     for node in lab.nodes:
         lab.network.add_spy(node)
         for vip in vips:
-            ask("spy", node, vip)
+            add_prober("spy", node, vip)
         if probes_own_address:
-            ask("own", node, lab.network.hosts[node].address)
+            add_prober("own", node, lab.network.hosts[node].address)
     with start_probers(watch, specs):
-        yield Witness(lab=lab, vips=tuple(vips), watch=watch, senders=senders)
+        yield ArpMonitor(lab=lab, vips=tuple(vips), watch=watch, senders=senders)
