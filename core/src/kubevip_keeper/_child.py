@@ -183,6 +183,7 @@ class Child:
         return bool(data)
 
     def _apply_message(self, message: dict[str, object], became_ready: Callable[[], None]) -> None:
+        """Apply one message of the child. Unknown keys are ignored, because the child may be another version."""
         if message.get("ready") is True:
             self.is_ready = True
             became_ready()

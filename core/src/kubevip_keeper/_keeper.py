@@ -212,6 +212,7 @@ class Keeper:
         return child.stop_asked_at + self._stop_seconds - time.monotonic()
 
     def _obey_signals(self, child: Child | None) -> None:
+        """Act on the signals that have arrived: stop, or forward them to the child as messages."""
         for number in self._signals.pop_signals():
             if number in STOPPING:
                 self._obey_stop(child, signal.Signals(number).name)

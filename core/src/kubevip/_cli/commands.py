@@ -3,6 +3,8 @@
 Each function gets the parsed arguments and the process's options, and returns the exit status. Most send a request to
 the running daemon over its control socket. Imports are inside the functions, so that each command starts quickly. An
 "instance" is one named daemon on this machine (`--instance`).
+
+A "provider" is one service that a plugin offers, such as the election "raft".
 """
 
 from __future__ import annotations

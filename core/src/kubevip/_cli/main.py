@@ -248,6 +248,7 @@ def add_configuration_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_instance_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose one of several daemons ("instances") on this machine."""
     parser.add_argument("--instance", metavar="NAME", help="which daemon of this machine; default: default")
     parser.add_argument(
         "--state-dir",

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 
 class _Named(Protocol):
+    """Any item of a configuration that has a name and a place in a file."""
+
     @property
     def name(self) -> str: ...
 

@@ -1,4 +1,7 @@
-"""The settings of one process, from its command line and environment; they are known before any file is read."""
+"""The settings of one process, from its command line and environment; they are known before any file is read.
+
+Several daemons can run on one machine; each is an "instance" with its own name and state directory.
+"""
 
 from __future__ import annotations
 

@@ -71,6 +71,7 @@ class Resolution:
             raise
 
     async def _update(self, snapshots: Mapping[str, Desired]) -> Resolved:
+        """Do the work of `update`: find the changed parts, settle their conflicts, and resolve what has changed."""
         before = self._snapshots
         self._snapshots = snapshots
 

@@ -97,6 +97,7 @@ def resolve_part(part: Desired, frame: Frame) -> Resolved:
 
 
 def _stays_open(instance: ResolvedInstance) -> bool:
+    """Return whether the instance's plugin wants it open even if no item uses it."""
     stays_open = instance.provider.stays_open
     return stays_open is not None and stays_open(instance.config)
 

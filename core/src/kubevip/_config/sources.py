@@ -4,6 +4,8 @@ A source is a plugin that publishes snapshots of the desired state, for example 
 Kubernetes API. `Sources.follow` runs one source and stores its newest good snapshot. `Sources.run` merges the
 snapshots, applies edits of backends (such as drained ones), resolves all names, and sets `wanted`, which the reconciler
 follows. If a source rejects its input, its previous snapshot stays in effect.
+
+A source's snapshot may configure further sources: they are its `instances` (configured plugins) of the kind SOURCE.
 """
 
 from __future__ import annotations

@@ -136,9 +136,10 @@ class VirtualIP:
     """An address that exactly one node holds.
 
     `interface` is an interface name or "auto": the interface whose subnet holds the address, else the default route's.
-    `announcers` names instances, outermost first. `options` holds a section per announcer that has options for this
-    item. `prefix_length` is the length of the address's subnet, if the user wrote one. `moves_group`: whether the group
-    leaves a node that cannot hold this address but can hold others of the group.
+    `announcers` names the instances that make the address reachable, in the order in which they start. `options` holds
+    a section for each announcer that has options for this address. `prefix_length` is the length of the address's
+    subnet, if the user wrote one. `moves_group` says whether the group leaves a node that cannot hold this address but
+    can hold others of the group.
     """
 
     name: str

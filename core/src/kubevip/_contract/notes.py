@@ -22,7 +22,7 @@ class Notes:
 
     MOST_RECORDS = 50_000
     LONGEST_RECORD = 64
-    """A node's limits for one topic; an election carries no more. The name of a topic is as short as a record."""
+    """A node's maximum number of records in a topic, and the maximum length of a record and of a topic's name."""
 
     def __init__(self) -> None:
         self.own: Latest[Mapping[str, frozenset[bytes]]] = Latest({})

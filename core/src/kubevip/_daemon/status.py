@@ -130,6 +130,7 @@ def _leader(group: GroupStatus, node: str) -> str | None:
 
 
 def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None, *, is_witness: bool) -> rows.GroupRow:
+    """Return the row of a group. `without_spare` has the groups that no other node could take; None: unknown."""
     if not (group.is_leading and group.needs_spare):
         without_spare = None
     return rows.GroupRow(
@@ -148,6 +149,7 @@ def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None,
 
 
 def _vip(vip: VipStatus, unheard: Collection[str]) -> rows.VipRow:
+    """Return the row of a virtual IP. An `unheard` address has no holder, whatever the election says."""
     address = str(vip.address)
     outage = vip.last_outage
     health = vip.health

@@ -1,4 +1,4 @@
-"""Suggests the known name that is nearest to a misspelt one."""
+"""Suggests the known name that is nearest to a misspelt one, for errors about commands, options and keys."""
 
 from __future__ import annotations
 

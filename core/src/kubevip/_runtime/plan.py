@@ -37,7 +37,7 @@ Key = tuple[str, ...]
 
 @frozen(kw_only=True)
 class GroupUnit:
-    """The candidacy for a group. It begins when its `announcers`, which make its addresses reachable, are open.
+    """The candidacy for a group. It begins when its `announcers` (plugins that make addresses reachable) are open.
 
     The group's node check is a unit of its own, so that a changed interval costs no node an address.
     """

@@ -53,8 +53,9 @@ UnitT = TypeVar("UnitT", bound="Unit")
 class SharedState:
     """The state through which units find each other.
 
-    Slots, group states and the lists of bound listeners are stored by name, and outlive the tasks that use them.
-    Restarting one unit therefore restarts no other unit.
+    A slot holds a service while it is open. A group's state has its campaign, and this node's fitness (how much of the
+    group the node could serve). Slots, group states and the lists of bound listeners are stored by name, and outlive
+    the tasks that use them. Restarting one unit therefore restarts no other unit.
     """
 
     def __init__(self, host: Host, context: Context, while_open: WhileOpen) -> None:

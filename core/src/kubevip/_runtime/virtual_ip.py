@@ -91,7 +91,7 @@ class VirtualIPTask:
         self.settled = Event()
         self._vip = vip
         self._campaign = campaign
-        self._announcers = tuple(announcers)
+        self._announcers = tuple(announcers)  # each slot holds an announcer while that plugin is open
         self._context = context
         self._facts = AddressFacts(len(announcers))  # everything that decides the address's health
         self._reports = AddressReports(vip, campaign, fitness, context)

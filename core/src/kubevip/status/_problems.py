@@ -103,6 +103,7 @@ def _waiting(election: ElectionRow) -> ProblemDetail:
 
 
 def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Iterator[ProblemDetail]:
+    """Yield the problem of a member that is not heard, cannot be reached, or has another configuration."""
     name = member.name or "?"
     digest = member.config[:DIGEST_LENGTH]
     who = f"election {election.name}: member {name}"
@@ -184,6 +185,7 @@ def _of_vips(status: Status) -> Iterator[ProblemDetail]:
 
 
 def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
+    """Yield the problems of the listeners, and of their routes and backends."""
     for listener in status.listeners:
         if listener.problem:
             message = f"listener {listener.name} on {listener.on}: {listener.problem}"
@@ -223,6 +225,7 @@ def describe_down_backends(listener: ListenerRow, now: float | None) -> dict[str
 
 
 def _of_groups(status: Status) -> Iterator[ProblemDetail]:
+    """Yield the groups for which this node is less fit, and the groups that no other node could take over."""
     # A group's problem is often that of one of its addresses, which is listed already.
     listed = {text for it in status.vips for text in (it.health.reason, f"vip {it.name}: {it.health.reason}")}
     by_problem: defaultdict[str, list[str]] = defaultdict(list)

@@ -2,6 +2,8 @@
 
 The test passes the desired state and the providers (the services of plugins, real or fake) to `running_app`. It can
 then change the desired state, and wait for the node's status.
+
+`kubevip.abc` describes the seven kinds of service, such as announcers, agents and observers.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ def next_incarnation(state_dir: str) -> int:
 
 
 def _read(path: str) -> int:
+    """Return the number in the file; 0 if there is no file yet."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:

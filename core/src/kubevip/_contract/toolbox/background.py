@@ -1,4 +1,7 @@
-"""Runs long computations in a thread that cannot take the CPU away from the event loop."""
+"""Runs long computations in a thread that cannot take the CPU away from the event loop.
+
+The core and plugins use it for work such as parsing a large file, while the event loop has to renew leases in time.
+"""
 
 from __future__ import annotations
 

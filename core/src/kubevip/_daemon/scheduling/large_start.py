@@ -1,4 +1,7 @@
-"""Postpones real-time scheduling and garbage collection while a node with thousands of addresses starts."""
+"""Postpones real-time scheduling and garbage collection while a node with thousands of addresses starts.
+
+The daemon normally runs with real-time priority, so that it renews its leases in time even on a busy machine.
+"""
 
 from __future__ import annotations
 

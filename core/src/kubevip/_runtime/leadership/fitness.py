@@ -58,6 +58,7 @@ class Fitness:
         self._parts: dict[str, DelayedCondition] = {}
         self._timers: list[tuple[float, str]] = []  # a heap of the parts that wait; an entry may be obsolete
         self._not_up: set[str] = set()  # the addresses that are not assigned to this node
+        # `tenure` is set while this node holds the group. A holder's reports have other delays.
         if tenure is not None:
             tenure.follow(self._note_tenure)
             self._note_tenure(tenure.value)

@@ -6,6 +6,9 @@ its addresses reachable) and its election are open, and then runs the `Campaign`
 The task also steps down while this node is unfit, which means that its fitness (0 to 100: how much of the group it can
 serve) is 0. An unfit node still holds the group if no other node can. With `whenUnfit: withdraw` it does not: a node
 that fails a health check is then "barred" from holding the group.
+
+A tenure is one unbroken period in which this node leads the group. Observers are the plugins that receive events. A
+`Slot` holds a plugin's service while it is open, and cancels the work that uses the service when it closes.
 """
 
 from __future__ import annotations

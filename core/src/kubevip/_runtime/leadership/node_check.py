@@ -70,7 +70,7 @@ class NodeCheckTask:
         self._part = "health check" if number == 1 else f"health check {number}"
         self._group = group
         self._check = check
-        self._slot = slot
+        self._slot = slot  # holds the check's plugin while it is open
         self._fitness = fitness
         self._counter = RiseFallCounter(rise=check.rise, fall=check.fall)
         self._store = context.store

@@ -139,6 +139,7 @@ class AddressReports:
             self._observers.notify("health", health.reason or "is healthy", vip=self._vip.name, level=level)
 
     def _update_status(self, *, is_held: bool) -> None:
+        """Write the address's row of the status, and keep its health and its last outage."""
         self._is_held = is_held
         if self.is_retired:
             return

@@ -76,6 +76,7 @@ async def _expect(check: Check, target: Target, is_healthy: bool, seconds: float
 
 
 async def _check_cancellation(check: Check, target: Target) -> None:
+    """Check that a probe of a hanging target keeps waiting, and ends at once when it is cancelled."""
     scope = CancelScope()
     ended = Event()
 
