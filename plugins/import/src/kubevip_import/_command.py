@@ -1,4 +1,9 @@
-"""Runs `kubevip import`: passes each file to the reader for its format, and prints the result and a summary."""
+"""Runs `kubevip import`, which converts the files of keepalived, HAProxy or MetalLB into a kubevip configuration.
+
+The reader of each format adds to one `Draft` (the configuration under construction), and leaves a remark for each line
+that it cannot convert exactly. The result is then validated as `kubevip check` would do. A provider is a feature that a
+plugin supplies, such as an election or a proxy.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +50,7 @@ def run_import(arguments: Sequence[str]) -> int:
         sys.stdout.write(text)
         sys.stderr.writelines(f"{line}\n" for line in remarks)
         return int(bool(remarks))
+
     draft = convert(files)
     text = write_draft(draft)
     sys.stdout.write(text)
@@ -52,7 +58,8 @@ def run_import(arguments: Sequence[str]) -> int:
     errors, local = _check(text) if has_plugins else ([], [])
     lines = [*summarize(draft), *(f"`kubevip check` refuses {error}" for error in errors)]
     lines += [f"on this machine only; see to it on each node: {it}" for it in local]
-    lines += [] if has_plugins else ["this machine lacks extras that the result needs; run `kubevip check` on a node"]
+    if not has_plugins:
+        lines.append("this machine lacks extras that the result needs; run `kubevip check` on a node")
     sys.stdout.flush()
     sys.stderr.writelines(f"{line}\n" for line in lines)
     return int(bool(errors) or any(remark.kind is RemarkKind.LOST for remark in draft.remarks))
@@ -66,12 +73,14 @@ def convert(files: Sequence[File]) -> Draft:
     formats = [_recognize(file) for file in files]
     draft = Draft(formats=frozenset(it.name for it in formats), files=tuple(file.name for file in files))
     for wanted in FORMATS:
-        if own := [file for file, found in zip(files, formats, strict=True) if found is wanted]:
-            wanted.convert(own, draft)
+        matching = [file for file, found in zip(files, formats, strict=True) if found is wanted]
+        if matching:
+            wanted.convert(matching, draft)
     return draft
 
 
 def _read_argument(argument: str) -> File:
+    """Read the file that an argument names, which is either FILE or HOST=FILE."""
     machine, has_machine, path = argument.partition("=")
     if has_machine and not os.path.lexists(argument):
         return read_file(Path(path), machine=machine)
@@ -79,7 +88,8 @@ def _read_argument(argument: str) -> File:
 
 
 def _recognize(file: File) -> Format:
-    if found := next((it for it in FORMATS if it.recognizes(file.text)), None):
+    found = next((it for it in FORMATS if it.recognizes(file.text)), None)
+    if found:
         return found
     known = " or ".join(it.name for it in FORMATS)
     message = "is of MetalLB; convert it alone" if is_metallb(file.text) else f"is no configuration of {known}"

@@ -1,4 +1,8 @@
-"""The configuration under construction, the remarks on changed or dropped lines, and helpers for all formats."""
+"""The kubevip configuration that `kubevip import` builds, and helpers for the readers of keepalived and HAProxy files.
+
+The readers add their results to a `Draft`. For each input line (a `Statement`) that they cannot convert exactly, they
+add a `Remark`, which becomes a comment in the output. So no line is dropped silently.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ if TYPE_CHECKING:
 Section = dict[str, Any]  # Any: the values of YAML
 
 _SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|token) .*", re.IGNORECASE)
-_LONGEST_SHOWN = 160
+_MAX_SHOWN_LENGTH = 160
 
 
 class RemarkKind(enum.Enum):
@@ -66,6 +70,7 @@ class Draft:
     sections: defaultdict[str, dict[str, Section]] = field(factory=lambda: defaultdict(dict))
     remarks: list[Remark] = field(factory=list[Remark])
     advice: list[str] = field(factory=list[str])
+    # The addresses that load balancers listen on, by (is UDP, port).
     _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
 
     def remark(self, kind: RemarkKind, statement: Statement, reason: str) -> None:
@@ -74,7 +79,7 @@ class Draft:
         text = " ".join(
             json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.written or statement.words
         )
-        text = _SECRET.sub(r"\1 ...", text[:_LONGEST_SHOWN])
+        text = _SECRET.sub(r"\1 ...", text[:_MAX_SHOWN_LENGTH])
         self.remarks.append(Remark(kind=kind, reason=reason, file=statement.file, line=statement.line, text=text))
 
     def drop(self, kind: RemarkKind, block: Statement, reason: str) -> None:
@@ -112,7 +117,8 @@ class Draft:
 
     def read_integer(self, statement: Statement | None, low: int, high: int, *, at: int = -1) -> int | None:
         """Return a word of a line as a whole number; see `read_number`."""
-        return None if (number := self.read_number(statement, low, high, at=at)) is None else int(number)
+        number = self.read_number(statement, low, high, at=at)
+        return None if number is None else int(number)
 
     def find_vip(self, address: IPAddress | None) -> str:
         """Return the name of the virtual IP with an address; "" if there is none."""
@@ -123,7 +129,8 @@ class Draft:
         """Return whether two entries of `bindTo` have an address in common."""
         vips = self.sections["virtualIPs"]
         versions = {":" in (vips[it]["address"] if it in vips else it) for it in (one, other)}
-        return one == other or "all" in (one, other) or (len(versions) == 1 and bool({"0.0.0.0", "::"} & {one, other}))
+        has_wildcard = bool({"0.0.0.0", "::"} & {one, other})
+        return one == other or "all" in (one, other) or (len(versions) == 1 and has_wildcard)
 
     def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
         """Add a load balancer, unless an earlier one listens there."""
@@ -139,10 +146,12 @@ class Draft:
 
 def make_name(text: str, taken: Container[str] = ()) -> str:
     """Return a valid name that is not in `taken` and resembles `text` as closely as possible."""
-    name = base = re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("._-")[:56] or "unnamed"
+    base = re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("._-")[:56] or "unnamed"
+    name = base
     number = 1
     while name in taken or name == "all":
-        name = f"{base}-{(number := number + 1)}"
+        number += 1
+        name = f"{base}-{number}"
     return name
 
 

@@ -1,4 +1,8 @@
-"""Reads an input file, and accepts UTF-8, UTF-16 or Latin-1, any line endings, and typographic quotes."""
+"""Reads an input file of `kubevip import`, such as keepalived.conf or haproxy.cfg.
+
+Such files are often copied from web pages or Windows machines. So the reader accepts UTF-8, UTF-16 and Latin-1, any
+line endings, and typographic quotes.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +15,22 @@ from attrs import frozen
 from kubevip import Place, Problem
 from kubevip.errors import ConfigError
 
-LARGEST_BYTES = 4 << 20
-_STRAIGHT = {0x201C: '"', 0x201D: '"', 0x2018: "'", 0x2019: "'", 0xA0: " ", 0x200B: None, 0xFEFF: None, 0x1A: None}
+MAX_FILE_BYTES = 4 << 20
+_ASCII_REPLACEMENTS = {
+    0x201C: '"',
+    0x201D: '"',
+    0x2018: "'",
+    0x2019: "'",
+    0xA0: " ",
+    0x200B: None,
+    0xFEFF: None,
+    0x1A: None,
+}
 
 
 @frozen(kw_only=True)
 class File:
-    """The text of a file; `machine` is the host that it belongs to, where the user said so."""
+    """The text of an input file. `machine` is the host that the file belongs to, if the user wrote HOST=FILE."""
 
     name: str
     text: str
@@ -31,12 +44,14 @@ def read_file(path: Path, machine: str = "") -> File:
     """
     try:
         with open(0 if str(path) == "-" else path, "rb", closefd=str(path) != "-") as file:
-            data = file.read(LARGEST_BYTES + 1)
+            data = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise file_error(str(path), f"cannot be read: {error.strerror}") from None
-    if len(data) > LARGEST_BYTES:
-        raise file_error(str(path), f"is larger than {LARGEST_BYTES >> 20} MiB")
-    return File(name=str(path), text=re.sub(r"\r+\n?", "\n", _decode(data)).translate(_STRAIGHT), machine=machine)
+    if len(data) > MAX_FILE_BYTES:
+        raise file_error(str(path), f"is larger than {MAX_FILE_BYTES >> 20} MiB")
+    return File(
+        name=str(path), text=re.sub(r"\r+\n?", "\n", _decode(data)).translate(_ASCII_REPLACEMENTS), machine=machine
+    )
 
 
 def file_error(name: str, message: str) -> ConfigError:

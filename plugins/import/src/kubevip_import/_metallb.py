@@ -1,4 +1,7 @@
-"""Converts the ConfigMap of MetalLB before 0.13 into the objects of today's MetalLB, which kubevip reads."""
+"""Converts the ConfigMap of MetalLB before 0.13 into the objects of today's MetalLB, for `kubevip import`.
+
+kubevip reads those objects, such as IPAddressPool, from the cluster. The input may also be Helm values.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,8 @@ def _find(document: object) -> Iterator[tuple[object, str]]:
     """Yield the configuration in a document, as a text or a mapping, and its namespace."""
     for path in _PATHS:
         found = _at(document, *path)
-        if is_metallb(found) if isinstance(found, str) else _at(found, "address-pools") is not None:
+        has_pools = is_metallb(found) if isinstance(found, str) else _at(found, "address-pools") is not None
+        if has_pools:
             yield found, str(_at(document, "metadata", "namespace") or _NAMESPACE)
 
 
@@ -66,8 +70,9 @@ def _at(value: Any, *path: str) -> Any:  # Any: YAML
 
 
 def _check_size(config: Any) -> None:
+    """Raise `ValueError` if a YAML document has too many values, counting each use of an alias."""
     values = [config]
-    for value in values:  # it grows meanwhile
+    for value in values:  # a breadth-first walk: the loop appends to this list
         if hasattr(value, "values"):
             values += value.values()
         elif type(value) is list:

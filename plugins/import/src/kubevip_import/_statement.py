@@ -1,4 +1,8 @@
-"""One parsed line of a foreign file, with the lines of its block. Each line tracks whether a reader handled it."""
+"""The syntax tree of a keepalived or HAProxy file, for `kubevip import`. Each node is one line, with its block.
+
+Looking a line up marks it as handled. At the end, the import reports every line that no converter has looked up, so
+that no setting is dropped silently.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class Statement:
-    """One line as words. Looking a line up marks it as handled; every line that stays unmarked gets a remark."""
+    """One line of a file, split into words. `children` are the lines of its block. A phrase is one or more words."""
 
     words: tuple[str, ...]
     file: str = ""
@@ -43,7 +47,8 @@ class Statement:
 
     def value(self, phrase: str) -> str:
         """Return the word after the phrase in the last line that begins with it; "" if there is none."""
-        return found.word(phrase.count(" ") + 1) if (found := self.last(phrase)) else ""
+        found = self.last(phrase)
+        return found.word(phrase.count(" ") + 1) if found else ""
 
     def entries(self, phrase: str) -> list[Statement]:
         """Return the lines of each block that starts with `phrase`, and mark them as handled."""

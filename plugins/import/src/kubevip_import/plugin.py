@@ -1,4 +1,4 @@
-"""The command `kubevip import`."""
+"""Registers the command `kubevip import`, which converts files of keepalived, HAProxy or MetalLB for kubevip."""
 
 from __future__ import annotations
 

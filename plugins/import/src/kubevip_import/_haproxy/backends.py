@@ -1,4 +1,9 @@
-"""Converts a backend: its servers, its balancing algorithm and its limits."""
+"""Converts a backend of haproxy.cfg for `kubevip import`: its servers, its balancing algorithm and its limits.
+
+HAProxy has many settings for each server, but kubevip has them once for all backends of a load balancer. The first
+server's settings are therefore used. A `Proxy` is a frontend or backend section, a `Statement` is one line, and a
+`Section` is a mapping of the YAML output. The `Draft` collects a remark for each line that is changed or lost.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,8 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     unchecked: list[str] = []
     cookies: list[str] = []
     for server in _list_servers(backend, settings, draft):
-        if (endpoint := _read_endpoint(server, port)) is None or (server.last("ssl") and not is_http):
+        endpoint = _read_endpoint(server, port)
+        if endpoint is None or (server.last("ssl") and not is_http):
             _lose(server, "only HTTP is encrypted to servers" if endpoint else "expected a host and a port", draft)
             continue
         host, own_port = endpoint
@@ -70,27 +76,32 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
             first = keys
         if keys != first or own_check not in (None, check):
             _lose(server, "all servers get the check and the limits of the first one", draft)
+
         name = f"[{host}]:{own_port}" if ":" in host else f"{host}:{own_port}"
         weight = 0 if server.last("disabled") else draft.read_integer(server.last("weight"), 0, 256)
-        place = {"url": f"https://{name}"} if server.last("ssl") else {"address": host, "port": own_port}
+        location = {"url": f"https://{name}"} if server.last("ssl") else {"address": host, "port": own_port}
         if name in servers:
             _lose(server, "an earlier server has this address; give that one more weight", draft)
             continue
         is_backup = server.last("backup") is not None
-        servers[name] = without_empty({**place, "weight": None if weight == 1 else weight, "backup": is_backup})
+        servers[name] = without_empty({**location, "weight": None if weight == 1 else weight, "backup": is_backup})
         cookies.append(server.value("cookie"))
-        unchecked += [] if own_check else [name]
+        if not own_check:
+            unchecked.append(name)
         if server.last("ssl", "check-ssl"):
             _read_tls_defaults(settings, draft)
-    for name in unchecked if check else ():
-        servers[name]["check"] = False
+
+    if check:
+        for name in unchecked:
+            servers[name]["check"] = False
     keys = first | _read_balance(backend.settings, draft) | _read_limits(frontend, backend, draft)
     keys["healthCheck"] = check
     if sum("backup" in it for it in servers.values()) > 1:
         keys["backups"] = "all" if backend.settings.last("option allbackups") else "first"
     keys["cookieAffinity"] = is_http and _read_cookie(backend.settings, cookies, draft)
-    for line in [] if keys["clientAffinity"] or keys["cookieAffinity"] else backend.settings.take("ignore-persist"):
-        draft.remark(RemarkKind.LEFT_OUT, line, "no client is bound to a server here")
+    if not keys["clientAffinity"] and not keys["cookieAffinity"]:
+        for line in backend.settings.take("ignore-persist"):
+            draft.remark(RemarkKind.LEFT_OUT, line, "no client is bound to a server here")
     reuse = {"reuseConnections": False} if is_http and not _reuses_connections(frontend, backend, draft) else {}
     return Pool(servers=servers, keys=without_empty(keys) | reuse)
 
@@ -108,7 +119,8 @@ def read_connection_mode(proxy: Statement) -> str:
 
 def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
     modes = {read_connection_mode(it.settings) for it in (frontend, backend)}
-    if (line := backend.settings.last("http-reuse")) and line.word(1) == "never":
+    line = backend.settings.last("http-reuse")
+    if line and line.word(1) == "never":
         draft.remark(RemarkKind.CHANGED, line, "each request gets a new connection, so no two clients share one")
         return False
     return modes == {"http-keep-alive"}
@@ -124,7 +136,7 @@ def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
 
 
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
-    """Yield each server with its options as its lines; the defaults come first."""
+    """Yield each `server` line, with its options as children. The options of `default-server` come first."""
     defaults = [Statement(("verify", "none"))] if settings.value("ssl-server-verify") == "none" else []
     base = settings.value("ca-base")
     for line in backend.servers:
@@ -171,20 +183,24 @@ def _read_endpoint(server: Statement, port: int) -> tuple[str, int] | None:
 
 def _read_server_keys(backend: Statement, server: Statement, port: int, draft: Draft, *, is_http: bool) -> Section:
     """Return the settings that HAProxy has for each server, but kubevip has once for all backends."""
-    keys: Section = {"healthCheck": (check := read_check(backend, server, draft))}
+    check = read_check(backend, server, draft)
+    keys: Section = {"healthCheck": check}
     if check and check.get("port") == port:
         del check["port"]
         if server.last("send-proxy", "send-proxy-v2") or (server.last("ssl") and check["type"] in ("tcp", "http")):
             _lose(server, "a check of the server's own port connects as clients do", draft)
-    if connections := draft.read_integer(server.last("maxconn"), 0, 10**6):
+    connections = draft.read_integer(server.last("maxconn"), 0, 10**6)
+    if connections:
         waiting = draft.read_integer(server.last("maxqueue"), 0, 10**6) or 10**6
         timeout = write_duration(read_timeout(backend, ("queue", "connect"), draft))
         keys["backendLimit"] = {"connections": connections, "waiting": waiting, "timeout": timeout}
     if server.value("minconn") not in ("", "0", server.value("maxconn")):
         _lose(server, "kubevip has no minconn, so the server may get `maxconn` connections at any load", draft)
-    if seconds := read_seconds(server.last("slowstart"), draft):
+    seconds = read_seconds(server.last("slowstart"), draft)
+    if seconds:
         keys["slowStart"] = write_duration(seconds)
-    if (header := server.last("send-proxy", "send-proxy-v2")) and is_http:
+    header = server.last("send-proxy", "send-proxy-v2")
+    if header and is_http:
         _lose(server, "only TCP sends a PROXY header; HTTP sends X-Forwarded-For", draft)
     elif header:
         keys["proxyProtocol"] = "v2" if header.begins("send-proxy-v2") else "v1"
@@ -200,6 +216,7 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
 
 
 def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
+    """Return the timeouts, and the number of connection attempts."""
     client = read_timeout(frontend.settings, ["client"], draft)
     server = read_timeout(backend.settings, ["server"], draft)
     tunnel = read_seconds(backend.settings.last("timeout tunnel"), draft) or min(client, server)
@@ -212,6 +229,7 @@ def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
 
 
 def _read_balance(backend: Statement, draft: Draft) -> Section:
+    """Return the keys for the balancing algorithm, and for sticky sessions by source address."""
     balance = backend.last("balance")
     algorithm = (balance and balance.word(1)) or "roundrobin"
     if balance and (algorithm == "random" or algorithm not in BALANCES):
@@ -232,7 +250,8 @@ def _read_balance(backend: Statement, draft: Draft) -> Section:
 
 def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
     """Return the name of the sticky-session cookie, or "" if there is none. `values` has each server's value."""
-    if (line := backend.last("cookie")) is None:
+    line = backend.last("cookie")
+    if line is None:
         return ""
     options = set(line.words[2:])
     if not any(values) and "dynamic" not in options:

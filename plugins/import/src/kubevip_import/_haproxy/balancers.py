@@ -1,4 +1,10 @@
-"""Writes the load balancer for one port of a frontend, from its routes and the backends that they lead to."""
+"""Builds the kubevip load balancer for one port of an HAProxy frontend, for `kubevip import`.
+
+The frontend's rules become routes, and the servers of each backend become a `Pool`. Settings that all pools share go to
+the load balancer, and the others go to the routes. A `Proxy` is a frontend or backend section, a `Statement` is one
+line, and a `Section` is a mapping of the YAML output. The `Draft` collects a remark for each line that is changed or
+lost.
+"""
 
 from __future__ import annotations
 
@@ -54,11 +60,13 @@ class Balancer:
         pools = {it.backend: pools[it.backend] for it in routes if it.backend}
         if self._type == "tcp":
             pools = _exempt_unchecked(pools)
+
         rejected = self._read_rejected(routes, [*pools])
         allowed = list_allowed(rejected) if rejected else []
         if rejected and not allowed:
             self._draft.remark(RemarkKind.CHANGED, self._bind.line, "this port lets nobody in, so it is left out")
             return None
+
         shared, own = self._share_keys(pools)
         keys = {
             "sourceRanges": allowed,
@@ -109,8 +117,8 @@ class Balancer:
             self._draft.remark(RemarkKind.LOST, backend.section, "one port is of TCP or of HTTP, for all its backends")
         requests, responses = self._rules.read_header_changes(backend)
         self._needs_client_headers |= requests.needs_client_headers
-        fields = without_empty({"requestHeaders": requests.write(), "responseHeaders": responses.write()})
-        return Pool(servers=pool.servers, keys=pool.keys | fields)
+        headers = without_empty({"requestHeaders": requests.write(), "responseHeaders": responses.write()})
+        return Pool(servers=pool.servers, keys=pool.keys | headers)
 
     def _read_rejected(self, routes: list[Route], backends: list[Proxy]) -> Condition:
         """Return the sources that the whole port rejects. Remove from `routes` the routes that this makes redundant."""
@@ -155,6 +163,7 @@ class Balancer:
         return shared, own
 
     def _list_servers(self, pools: Mapping[Proxy, Pool]) -> list[Section]:
+        """Return the servers of all pools, each once."""
         servers: dict[str, tuple[Section, object, object]] = {}
         for backend, pool in pools.items():
             for name, server in pool.servers.items():
@@ -167,6 +176,7 @@ class Balancer:
     def _write_http(
         self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section], *, has_sources: bool
     ) -> Section:
+        """Return the options of the proxy `http`. `has_sources` says whether the port filters by source address."""
         frontend = self._frontend
         draft = self._draft
         written = [
@@ -182,12 +192,12 @@ class Balancer:
             written.pop()  # requests that take no route go to the backends that no route names
         has_sources |= any(it.keys.get("clientAffinity") for it in pools.values())
         has_sources |= any(it.of == "source" for route in routes for it in route.tests)
-        largest = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
+        buffer_bytes = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
         return {
             "headerTimeout": write_duration(read_timeout(frontend.settings, ("http-request", "client"), draft)),
             "requestTimeout": write_duration(read_timeout(frontend.settings, ("client",), draft)),
             "keepAliveTimeout": self._read_keep_alive(),
-            "maxHeaderBytes": min(largest, 1 << 20) if largest > 32768 else None,
+            "maxHeaderBytes": min(buffer_bytes, 1 << 20) if buffer_bytes > 32768 else None,
             "trustedProxies": self._read_trusted([frontend, *pools], has_sources=has_sources),
             "errorPages": answers.read_pages(),
             "routeOrder": written and "written",
@@ -228,6 +238,7 @@ class Balancer:
         return written
 
     def _list_names(self, route: Route) -> list[str]:
+        """Return the TLS server names that select a TCP route, or [] if kubevip cannot express its condition."""
         test = route.tests[0]
         settings = self._frontend.settings
         names = [
@@ -252,12 +263,11 @@ class Balancer:
 def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
     """Return the pools with `check: false` for the servers of those that have no check, if another pool has one."""
     has_checks = any("healthCheck" in it.keys for it in pools.values())
-    return {
-        backend: evolve(pool, servers={name: it | {"check": False} for name, it in pool.servers.items()})
-        if has_checks and "healthCheck" not in pool.keys
-        else pool
-        for backend, pool in pools.items()
-    }
+    result = dict(pools)
+    for backend, pool in pools.items():
+        if has_checks and "healthCheck" not in pool.keys:
+            result[backend] = evolve(pool, servers={name: it | {"check": False} for name, it in pool.servers.items()})
+    return result
 
 
 def _write_keys(keys: Section) -> Section:

@@ -1,4 +1,8 @@
-"""Converts the lines `bind`: addresses, ports, and TLS towards clients."""
+"""Converts the `bind` lines of haproxy.cfg for `kubevip import`: addresses, ports, and TLS towards clients.
+
+A `Proxy` is a frontend section, a `Statement` is one line or one option, and a `Section` is a mapping of the YAML
+output. The `Draft` is the configuration under construction, which also collects a remark for each changed or lost line.
+"""
 
 from __future__ import annotations
 
@@ -54,10 +58,12 @@ def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: b
     found: dict[tuple[int, str], tuple[Statement, Section, list[IPAddress]]] = {}
     for line in lines:
         options = read_options(line, 2, BIND_OPTIONS)
-        if (tls := _read_tls(options, settings, draft, is_http=is_http)) is None:
+        tls = _read_tls(options, settings, draft, is_http=is_http)
+        if tls is None:
             continue
         for port, address in (it for part in line.word(1).split(",") for it in _read_ports(options, part, draft)):
-            found.setdefault((port, str(tls)), (line, tls, []))[2].append(address)
+            _, _, addresses = found.setdefault((port, str(tls)), (line, tls, []))
+            addresses.append(address)
     return [
         Bind(line, port, tls, bind_to)
         for (port, _), (line, tls, addresses) in found.items()
@@ -95,7 +101,8 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
     if is_tls:
         defaults = [read_options(it, 1, BIND_OPTIONS) for it in settings.take("ssl-default-bind-options")]
         bind.children[:0] = [option for it in defaults for option in it.children]
-    if unknown := next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), ""):
+    unknown = next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), "")
+    if unknown:
         draft.lose(line, f"this port is left out for its option {unknown}; see `tls` and `proxyProtocolFrom`")
         return None
     if not is_tls:
@@ -107,13 +114,15 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         return None
     tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in directories]}
     tls["certificateDirectory"] = directories and directories[0]
-    if (verify := bind.value("verify")) in ("optional", "required"):
+    verify = bind.value("verify")
+    if verify in ("optional", "required"):
         ca_file = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
         tls |= {"clientCaFile": ca_file, "clientCertificate": verify}
     return without_empty(tls | _read_protocol(bind, line, settings, draft, is_http=is_http))
 
 
 def _may_be_file(path: str) -> bool:
+    """Return whether `path` exists or looks like a file name. The import may run on another machine."""
     return os.path.exists(path) or "." in posixpath.basename(path).removesuffix(".d")
 
 

@@ -1,4 +1,9 @@
-"""Converts the health check of a backend."""
+"""Converts the health check of an HAProxy server into kubevip's `healthCheck`, for `kubevip import`.
+
+A check consists of an option such as `option httpchk`, of steps (`http-check` and `tcp-check` lines), and of options on
+the `server` line. A `Statement` is one line, and a `Section` is a mapping of the YAML output. The `Draft` collects a
+remark for each line that is changed or lost.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +31,8 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
         for unused in (*([option] if option else []), *steps):
             draft.remark(RemarkKind.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
         return None
+
+    # Drop the steps that HAProxy would not run.
     kind = option.word(1) if option else ""
     if option and any(_is_own(it, settings) for it in (option, *steps)):
         for unused in (it for it in steps if not _is_own(it, settings)):
@@ -41,6 +48,7 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
         if unused.word(0) != {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind):
             draft.remark(RemarkKind.LEFT_OUT, unused, "HAProxy runs only the last kind of check that a backend names")
             steps = [it for it in steps if it is not unused]
+
     port, is_tls = _read_connection(server, steps, draft)
     steps = [it for it in steps if it.word(1) not in ("connect", "comment")]
     if option and kind == "httpchk":

@@ -1,8 +1,8 @@
-"""Converts ACLs and rule conditions (configuration manual, 7.1 to 7.4) into tests that kubevip supports.
+"""Converts HAProxy's ACLs and rule conditions (its manual, 7.1 to 7.4) into route tests, for `kubevip import`.
 
 A condition becomes a list of alternatives (disjunctive normal form). It is true if all tests of one alternative pass,
 so each alternative can become a route. An ACL that has the same result for all clients of a port, such as `ssl_fc`, is
-evaluated during the import.
+evaluated during the import. A `Proxy` is a frontend or backend section, and a `Statement` is one line.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kubevip.errors import ConfigError
 from kubevip_import._draft import RemarkKind, without_empty
 from kubevip_import._files import read_file
 from kubevip_import._haproxy.patterns import count_groups
-from kubevip_import._haproxy.syntax import UntestableError
+from kubevip_import._haproxy.syntax import UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -76,10 +76,10 @@ _MAX_ALTERNATIVES = 1000
 class Test:
     """One entry of a route's `when`. `of` may also be "serverName", or "hello": the client has begun TLS."""
 
-    of: str
-    match: str
+    of: str  # what is tested, such as "path"; "field" means an HTTP header
+    match: str  # how the values are compared, such as "is" or "begins"
     values: tuple[str, ...]
-    field: str = ""
+    field: str = ""  # the name of the header
     ignores_case: bool = False
     is_negated: bool = False
 
@@ -98,11 +98,11 @@ HELLO = Test(of="hello", match="is", values=("1",))
 def all_of(conditions: Iterable[Condition]) -> Condition:
     """Return the condition that holds where all of these do.
 
-    :raises UntestableError: when it has too many alternatives.
+    :raises UnsupportedError: when it has too many alternatives.
     """
     factors = list(conditions)
     if math.prod(map(len, factors)) > _MAX_ALTERNATIVES:
-        raise UntestableError(f"this needs more than {_MAX_ALTERNATIVES} routes")
+        raise UnsupportedError(f"this needs more than {_MAX_ALTERNATIVES} routes")
     joined = (dict.fromkeys(itertools.chain(*parts)) for parts in itertools.product(*factors))
     possible = (tests for tests in joined if not any(_negate(it) in tests for it in tests))
     return list(dict.fromkeys(tuple(merge(tests, is_negated=True)) for tests in possible))
@@ -151,15 +151,17 @@ class Conditions:
     def read(self, line: Statement) -> Condition:
         """Return the condition of a rule.
 
-        :raises UntestableError: when kubevip cannot test it.
+        :raises UnsupportedError: when kubevip cannot test it.
         """
-        if not (words := split_rule(line)[1]):
+        _, words = split_rule(line)
+        if not words:
             return ALWAYS
         alternatives: list[list[Condition]] = [[]]
         rest = iter(words[1:])
         is_negated = False
         for word in rest:
-            is_negated ^= (len(word) - len(name := word.lstrip("!"))) % 2 == 1
+            name = word.lstrip("!")
+            is_negated ^= (len(word) - len(name)) % 2 == 1  # each "!" negates once
             if name.lower() in ("or", "||"):
                 alternatives.append([])
             elif name:
@@ -167,18 +169,19 @@ class Conditions:
                 alternatives[-1].append(opposite(term) if is_negated else term)
                 is_negated = False
         if not all(alternatives):
-            raise UntestableError("expected a condition")
+            raise UnsupportedError("expected a condition")
         condition = [tests for terms in alternatives for tests in all_of(terms)]
         if words[0] == "unless":
             return opposite(condition)
         return ALWAYS if () in condition else condition
 
     def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
+        """Return the condition of a named ACL, or of an anonymous ACL in braces, whose words come from `rest`."""
         if name == "{":
             return self._read_acl([*itertools.takewhile(lambda it: it != "}", rest)], line)
         if name not in self._acls:
             if name not in PREDEFINED:
-                raise UntestableError("no ACL has this name")
+                raise UnsupportedError("no ACL has this name")
             return self._read_acl(PREDEFINED[name].split(), line)
         for acl in self._acls[name]:
             acl.is_handled = True
@@ -186,9 +189,10 @@ class Conditions:
         return ALWAYS if () in condition else [(it,) for it in merge(itertools.chain(*condition), is_negated=False)]
 
     def _read_acl(self, words: Sequence[str], line: Statement) -> Condition:
+        """Return the condition of one ACL: a fetch such as `path_beg`, its flags, and its values."""
         found = _CRITERION.fullmatch(words[0]) if words else None
         if found is None or found["fetch"] not in FETCHES:
-            raise UntestableError("kubevip tests host, path, method, headers, the source, and the server name of TLS")
+            raise UnsupportedError("kubevip tests host, path, method, headers, the source, and the server name of TLS")
         fetch = found["fetch"]
         of = FETCHES[found["fetch"]]
         field = found["field"] or ""
@@ -202,14 +206,14 @@ class Conditions:
         for pattern in values if match == "reg" else ():
             count_groups(pattern)
             if found["lower"] and not ignores_case and pattern != pattern.lower():
-                raise UntestableError("kubevip cannot test this in this way")
+                raise UnsupportedError("kubevip cannot test this in this way")
         if found["lower"] and not ignores_case:
             values = [it for it in values if it == it.lower()]
             ignores_case = True
         if match == "found":
             values = [""]
         if (of == "field") != bool(field) or (of in ("source", "method") and match != "str"):
-            raise UntestableError("kubevip cannot test this in this way")
+            raise UnsupportedError("kubevip cannot test this in this way")
         if of == "source":
             values = _read_networks(values)
         if of == "path":
@@ -233,14 +237,14 @@ class Conditions:
             elif flag == "-f" and words:
                 values += self._read_list(words.pop(0), line)
             else:
-                raise UntestableError("kubevip matches the whole, a beginning, an end, a part, labels, or a pattern")
+                raise UnsupportedError("kubevip matches the whole, a beginning, an end, a part, labels, or a pattern")
         return match, ignores_case, values + words
 
     def _read_list(self, path: str, line: Statement) -> list[str]:
         try:
             text = read_file(Path(".", path).absolute()).text
         except ConfigError:
-            raise UntestableError("the file of its values cannot be read") from None
+            raise UnsupportedError("the file of its values cannot be read") from None
         self._draft.remark(RemarkKind.CHANGED, line, "the values of this file are copied")
         return [it.lstrip() for it in text.split("\n") if it.strip() and not it.startswith("#")]
 
@@ -248,14 +252,14 @@ class Conditions:
         """Decide a test that has the same result for all clients of the port."""
         ranges = [re.fullmatch(r"([0-9]{1,5})(?::([0-9]{1,5}))?", it) for it in values]
         if match != "str" or not all(ranges) or (fetch == "dst_port") != bool(values):
-            raise UntestableError("kubevip cannot test this in this way")
+            raise UnsupportedError("kubevip cannot test this in this way")
         if fetch == "dst_port":
             return any(int(it[1]) <= self._bind.port <= int(it[2] or it[1]) for it in ranges if it)
         return bool(self._bind.tls) if fetch == "ssl_fc" else fetch == "always_true"
 
     def _check_paths(self, values: list[str], line: Statement, *, is_exact: bool) -> None:
         if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
-            raise UntestableError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
+            raise UnsupportedError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
         self._draft.remark(
             RemarkKind.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule"
         )
@@ -263,7 +267,7 @@ class Conditions:
 
 def _read_hello(match: str, values: list[str]) -> Condition:
     if match != "str" or values not in (["1"], ["eq", "1"]):
-        raise UntestableError("kubevip knows one type of hello: 1, that of a client")
+        raise UnsupportedError("kubevip knows one type of hello: 1, that of a client")
     return [(HELLO,)]
 
 
@@ -271,4 +275,4 @@ def _read_networks(values: list[str]) -> list[str]:
     try:
         return [str(ip_network(it, strict=False)) for it in values]
     except ValueError:
-        raise UntestableError("expected addresses or networks") from None
+        raise UnsupportedError("expected addresses or networks") from None

@@ -1,4 +1,9 @@
-"""Builds the requests that HAProxy's checks send, and the responses that they accept (HAProxy 2.6, src/tcpcheck.c)."""
+"""Converts what HAProxy's health checks send and expect, for `kubevip import` (HAProxy 2.6, src/tcpcheck.c).
+
+kubevip has no built-in checks for protocols such as SMTP or MySQL, so this module spells out their bytes as steps of
+`send` and `expect`. A `Statement` is one line of haproxy.cfg, and a `Section` is a mapping of the YAML output.
+`draft.lose` reports a line that cannot be converted.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ import struct
 from typing import TYPE_CHECKING
 
 from kubevip_import._haproxy.patterns import count_groups
-from kubevip_import._haproxy.syntax import UntestableError, read_options
+from kubevip_import._haproxy.syntax import UnsupportedError, read_options
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -24,8 +29,8 @@ def read_request(option: Statement, steps: Sequence[Statement], draft: Draft) ->
     """Return the keys of a check by HTTP."""
     words = option.words[2:]
     method, uri = words[:2] if len(words) > 1 else ("OPTIONS", words[0] if words else "/")
-    head, _, body = option.word(4).partition("\r\n\r\n")
-    version, *lines = head.split("\r\n")
+    header_text, _, body = option.word(4).partition("\r\n\r\n")
+    version, *lines = header_text.split("\r\n")
     headers = [(name, value) for name, _, value in (it.partition(":") for it in lines)]
     keys: Section = {}
     for step in steps:
@@ -53,13 +58,13 @@ def read_request(option: Statement, steps: Sequence[Statement], draft: Draft) ->
 
 def _write_request(method: str, uri: str, given: Mapping[str, str], body: str, *, is_1_0: bool) -> str:
     headers = {name.lower(): value.strip() for name, value in given.items() if value.strip()}
-    is_kept = headers.pop("connection", "").lower() == "keep-alive"
+    is_keep_alive = headers.pop("connection", "").lower() == "keep-alive"
     for name in ("content-length", "transfer-encoding"):
         headers.pop(name, None)
     if body or method not in _WITHOUT_LENGTH:
         headers["content-length"] = str(len(body.encode()))
-    if is_kept == is_1_0:  # else the version says it already
-        headers["connection"] = "keep-alive" if is_kept else "close"
+    if is_keep_alive == is_1_0:  # otherwise the HTTP version implies it
+        headers["connection"] = "keep-alive" if is_keep_alive else "close"
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     return f"{method} {uri} HTTP/1.{0 if is_1_0 else 1}\r\n{lines}\r\n{body}"
 
@@ -100,7 +105,7 @@ def _read_expect(step: Statement) -> Section:
 def _is_pattern(text: str) -> bool:
     try:
         count_groups(text)
-    except UntestableError:
+    except UnsupportedError:
         return False
     return True
 

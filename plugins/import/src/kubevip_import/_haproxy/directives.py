@@ -1,7 +1,8 @@
-"""Lists the directives that the import accepts. Any other directive is reported as lost.
+"""Lists the directives of haproxy.cfg that `kubevip import` converts or can safely leave out.
 
-The names are those of the HAProxy 2.6 configuration manual. A test generates files with the proxy directives, and
-compares the imported result with the behaviour of a real HAProxy.
+Any other directive is reported as lost. The names are those of the HAProxy 2.6 configuration manual, in which a proxy
+is a frontend or a backend. A test generates files with the proxy directives, and compares the imported result with the
+behaviour of a real HAProxy.
 """
 
 from __future__ import annotations

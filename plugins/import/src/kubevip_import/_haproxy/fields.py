@@ -1,4 +1,9 @@
-"""Converts the rules that set, add and delete HTTP headers."""
+"""Converts HAProxy's rules that set, add and delete HTTP headers, for `kubevip import`.
+
+HAProxy applies such rules one after another, but kubevip has one set of changes for each direction. `HeaderChanges`
+therefore computes the net effect of the rules. A `Statement` is one line of haproxy.cfg. The `Draft` collects a remark
+for each line that is changed or lost.
+"""
 
 from __future__ import annotations
 
@@ -36,10 +41,11 @@ class HeaderChanges:
 
     port: int
     needs_client_headers: bool = False
+    # These four are keyed by the lower-case name of the header.
     _removed: dict[str, str] = field(factory=dict[str, str])
     _set: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
     _added: dict[str, tuple[str, str]] = field(factory=dict[str, tuple[str, str]])
-    _of_client: dict[str, str] = field(factory=dict[str, str])
+    _client_address: dict[str, str] = field(factory=dict[str, str])
 
     def apply(self, line: Statement, words: Sequence[str], draft: Draft) -> None:
         """Apply the action of one rule on top of the earlier rules."""
@@ -77,7 +83,8 @@ class HeaderChanges:
         elif key == "set-cookie":
             draft.lose(line, "kubevip adds one header of each name")
         else:
-            self._added[key] = name, f"{self._added[key][1]}, {value}"
+            _, earlier = self._added[key]
+            self._added[key] = name, f"{earlier}, {value}"
             draft.remark(RemarkKind.CHANGED, line, "headers of one name are joined by commas")
 
     def apply_forwardfor(self, line: Statement, draft: Draft) -> None:
@@ -93,16 +100,16 @@ class HeaderChanges:
 
     def _set_to_client(self, name: str) -> None:
         self._forget(name.lower())
-        self._of_client[name.lower()] = name
+        self._client_address[name.lower()] = name
         self.needs_client_headers = True
 
     def write(self) -> Section:
         """Return the value of `requestHeaders` or `responseHeaders`."""
         keys = {"set": dict(self._set.values()), "add": dict(self._added.values())}
         return without_empty(
-            {"remove": list(self._removed.values()), **keys, "clientAddress": [*self._of_client.values()]}
+            {"remove": list(self._removed.values()), **keys, "clientAddress": [*self._client_address.values()]}
         )
 
     def _forget(self, key: str) -> None:
-        for known in (self._removed, self._set, self._added, self._of_client):
+        for known in (self._removed, self._set, self._added, self._client_address):
             known.pop(key, None)

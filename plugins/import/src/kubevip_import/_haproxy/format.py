@@ -1,4 +1,9 @@
-"""Converts haproxy.cfg: each port that a frontend binds becomes a load balancer."""
+"""Converts haproxy.cfg for `kubevip import`: each port that a frontend binds becomes a kubevip load balancer.
+
+A `Proxy` is a frontend or backend section, and a `Statement` is one line. The `Draft` is the configuration under
+construction. At the end, every line that was not converted gets a remark in the draft, which the user sees as a
+comment.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +44,7 @@ def convert(files: Sequence[File], draft: Draft) -> None:
     resolvers = root.take("resolvers")
     settings.children += resolvers  # they apply to all proxies, too
     frontends, backends = list_proxies(root, draft)
+
     used: set[Proxy] = set()
     unused = dict.fromkeys(backends.values(), "no converted rule leads to this backend")
     for frontend in frontends:
@@ -51,8 +57,11 @@ def convert(files: Sequence[File], draft: Draft) -> None:
         unused.setdefault(frontend, "it binds no port that is kept")
         used.update([frontend, *targets.values()] if binds else ())
         for bind in binds:
-            if balancer := Balancer(frontend, bind, settings, draft, is_http=is_http).write(targets):
+            balancer = Balancer(frontend, bind, settings, draft, is_http=is_http).write(targets)
+            if balancer:
                 draft.add_balancer(frontend.name + (f"-{bind.port}" if len(binds) > 1 else ""), balancer, bind.line)
+
+    # Report everything that was not converted.
     for proxy in (it for it in unused if it not in used):
         draft.drop(RemarkKind.LEFT_OUT, proxy.section, unused[proxy])
     for section in resolvers:

@@ -1,11 +1,15 @@
-"""Converts regular expressions, and the rules that rewrite a path."""
+"""Converts HAProxy's regular expressions, and its rules that rewrite a path, for `kubevip import`.
+
+A rewrite in kubevip is a mapping (a `Section`) with the keys `pattern` and `to`. If the pattern matches, `to` replaces
+the whole path. HAProxy uses PCRE and kubevip uses Python's `re`, so patterns that the two read differently are refused.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._haproxy.syntax import UntestableError
+from kubevip_import._haproxy.syntax import UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,20 +30,20 @@ _NEW_PATH = re.compile(r"(?=[/\\])(?:\\[1-9]|(?![?#%\\])[!-~])+")
 def count_groups(pattern: str) -> int:
     """Return the number of groups in one of HAProxy's regular expressions.
 
-    :raises UntestableError: when Python would refuse it, or read it in another way.
+    :raises UnsupportedError: when Python would refuse it, or read it in another way.
     """
     try:
         if not _DIALECT.search(pattern):
             return re.compile(pattern.encode()).groups
     except (re.error, ValueError, OverflowError, RecursionError):
         pass
-    raise UntestableError("kubevip reads regular expressions as Python does; write this one in that syntax")
+    raise UnsupportedError("kubevip reads regular expressions as Python does; write this one in that syntax")
 
 
 def read_rewrites(action: Sequence[str]) -> list[Section]:
     """Return the entries of `rewritePath` for the action of a rule.
 
-    :raises UntestableError: when kubevip cannot make the same path.
+    :raises UnsupportedError: when kubevip cannot make the same path.
     """
     kind, *arguments = action[1:]
     if kind == "set-path" and len(arguments) == 1:
@@ -48,7 +52,7 @@ def read_rewrites(action: Sequence[str]) -> list[Section]:
         return [_write(*arguments)]
     if kind == "replace-uri" and len(arguments) == 2 and _keeps_query(*arguments):
         return [_write(*arguments)]
-    raise UntestableError("kubevip rewrites the path, and keeps the query as it is")
+    raise UnsupportedError("kubevip rewrites the path, and keeps the query as it is")
 
 
 def _keeps_query(pattern: str, to: str) -> bool:
@@ -57,7 +61,9 @@ def _keeps_query(pattern: str, to: str) -> bool:
 
 
 def _read_new_path(text: str) -> list[Section]:
-    if (found := _PATH.fullmatch(text)) is None:
+    """Return the rewrites for `set-path`, whose argument is a fixed path or contains `%[path]`."""
+    found = _PATH.fullmatch(text)
+    if found is None:
         return [_write("^", text)]
     before, pattern, replacement, flags, after = found.groups()
     rewrites = [] if pattern is None else [_read_regsub(pattern.strip("\"'"), replacement.strip("\"'"), flags or "")]
@@ -73,7 +79,7 @@ def _read_regsub(pattern: str, replacement: str, flags: str) -> Section:
     if pattern.startswith("^") and "|" not in pattern and groups < 9:
         return _write(f"{mode}{pattern}(.*)", rf"{replacement}\{groups + 1}")
     if "g" in flags or groups > 7 or re.search(r"\\[0-9]", pattern):
-        raise UntestableError("kubevip replaces one match in a path")
+        raise UnsupportedError("kubevip replaces one match in a path")
     shifted = re.sub(r"\\([1-7])", lambda it: rf"\{int(it[1]) + 1}", replacement)
     return _write(f"{mode}^(.*?)(?:{pattern})(.*)", rf"\1{shifted}\{groups + 2}")
 
@@ -81,5 +87,5 @@ def _read_regsub(pattern: str, replacement: str, flags: str) -> Section:
 def _write(pattern: str, to: str) -> Section:
     groups = count_groups(pattern)
     if "%" in pattern or not _NEW_PATH.fullmatch(to) or any(int(it) > groups for it in re.findall(r"\\(.)", to)):
-        raise UntestableError("kubevip makes a path of plain text and the groups of a pattern, without escapes")
+        raise UnsupportedError("kubevip makes a path of plain text and the groups of a pattern, without escapes")
     return {"pattern": pattern, "to": to}

@@ -1,4 +1,7 @@
-"""Puts frontends and backends together from their sections and their defaults."""
+"""Assembles the frontends and backends of haproxy.cfg for `kubevip import`, each with its inherited `defaults`.
+
+HAProxy calls such a section a proxy. A `Statement` is one line with the lines of its block.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
         elif (first := proxies.get(section.words[:2])) is None:
             proxies[section.words[:2]] = _make_proxy(section, lines)
         elif [it.words for it in first.section.walk()] == [it.words for it in section.walk()]:
-            section.children = []  # the other machine's copy
+            section.children = []  # an identical copy, from the file of another machine
         else:
             draft.lose(section, "an earlier section has this name and other lines")
     frontends = [it for it in proxies.values() if not it.section.begins("backend")]

@@ -1,8 +1,12 @@
-"""Converts the rules of a frontend and its backends into routes, in the order in which HAProxy applies them.
+"""Converts the rules of an HAProxy frontend and its backends into kubevip's routes, for `kubevip import`.
 
-That order is (configuration manual, 4.2): `tcp-request`, `monitor-uri`, `http-request` and `redirect` of the frontend;
-then `use_backend` or `default_backend`; then `tcp-request`, `http-request` and `redirect` of that backend. So each rule
-of a backend becomes a route of its own before each route that leads to the backend.
+The routes keep the order in which HAProxy applies the rules (configuration manual, 4.2): `tcp-request`, `monitor-uri`,
+`http-request` and `redirect` of the frontend; then `use_backend` or `default_backend`; then `tcp-request`,
+`http-request` and `redirect` of that backend. So each rule of a backend becomes a route of its own before each route
+that leads to the backend.
+
+A `Proxy` is a frontend or backend section, and a `Statement` is one line. A `Condition` is a list of alternatives, each
+of which is a tuple of tests. The `Draft` collects a remark for each line that is changed or lost.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from kubevip_import._haproxy.conditions import (
 from kubevip_import._haproxy.fields import HeaderChanges
 from kubevip_import._haproxy.patterns import REWRITE_ACTIONS, read_rewrites
 from kubevip_import._haproxy.sources import read_rejected
-from kubevip_import._haproxy.syntax import UntestableError
+from kubevip_import._haproxy.syntax import UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -76,10 +80,11 @@ class Rules:
         for line, backend in targets.items():
             if backend not in self._own_routes:
                 self._own_routes[backend] = self._list_own_routes(backend, line)
-            with self._report_untestable(line):
+            with self._report_unsupported(line):
                 condition = self._read(self._frontend, line) if line.begins("use_backend") else ALWAYS
                 routes += [route for tests in condition for route in self._lead_to(backend, tests, line)]
-        return routes[: next((at + 1 for at, it in enumerate(routes) if not it.tests), None)]
+        end = next((at + 1 for at, it in enumerate(routes) if not it.tests), None)
+        return routes[:end]
 
     def read_header_changes(self, backend: Proxy) -> tuple[HeaderChanges, HeaderChanges]:
         """Return the header changes for the requests to a backend, and for its responses."""
@@ -91,17 +96,18 @@ class Rules:
         for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
             requests.apply_forwardfor(line, self._draft)
         for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
-            with self._report_untestable(line):
+            with self._report_unsupported(line):
                 if _is_applied(self._conditions_of(proxy).read(line)):
                     responses.apply(line, split_rule(line)[0], self._draft)
         return requests, responses
 
     def _list_monitors(self) -> Iterator[Route]:
-        if line := self._frontend.settings.last("monitor-uri"):
+        line = self._frontend.settings.last("monitor-uri")
+        if line:
             test = Test(of="path", match="is", values=(line.word(1),))
-            with self._report_untestable(line):
+            with self._report_unsupported(line):
                 if not line.word(1).startswith("/") or "?" in line.word(1):
-                    raise UntestableError("expected a path")
+                    raise UnsupportedError("expected a path")
                 yield Route(
                     line=line, tests=(test,), answer=LocalResponses([self._frontend], self._draft).read_error(200)
                 )
@@ -127,13 +133,14 @@ class Rules:
                 for plain in before:
                     joined = all_of([[plain.tests], condition])
                     routes += [evolve(plain, tests=it, rewrites=(*plain.rewrites, *rewrites)) for it in joined]
-                    routes += [] if plain.tests in joined else [plain]
+                    if plain.tests not in joined:
+                        routes.append(plain)
         return routes
 
     def _note_rewrite(self, proxy: Proxy, action: Sequence[str], condition: Condition) -> None:
         known = self._rewrites[proxy]
         if condition != ALWAYS and sum(it != ALWAYS for it, _ in known) >= _MAX_CONDITIONAL_REWRITES:
-            raise UntestableError("too many rewrites have conditions; write a route with `rewritePath` for each")
+            raise UnsupportedError("too many rewrites have conditions; write a route with `rewritePath` for each")
         known.append((condition, read_rewrites(action)))
 
     def _list_own_routes(self, backend: Proxy, line: Statement) -> list[Route]:
@@ -151,23 +158,25 @@ class Rules:
         for stage in ("http-request", "redirect"):
             undecided = ALWAYS  # `allow` skips the later rules of its stage
             for line in proxy.rules.take(stage):
-                with self._report_untestable(line):
-                    action = split_rule(line)[0]
+                with self._report_unsupported(line):
+                    action, _ = split_rule(line)
                     condition = all_of([undecided, self._read(proxy, line)])
                     if action == ("http-request", "allow"):
                         undecided = all_of([undecided, opposite(self._read(proxy, line))])
                     elif line.word(1) in _HEADER_ACTIONS:
-                        self._header_rules[proxy] += [line] if _is_applied(condition) else []
+                        if _is_applied(condition):
+                            self._header_rules[proxy].append(line)
                     elif condition and line.word(1) in REWRITE_ACTIONS:
                         self._note_rewrite(proxy, action, condition)
                     elif condition:
                         answer = answers.read_action(action)
                         if "scheme" in answer and "host" in self._list_changed(proxy):
-                            raise UntestableError("kubevip redirects to the host that the client named")
+                            raise UnsupportedError("kubevip redirects to the host that the client named")
                         if answer.keys() & {"scheme", "keepPath"} and _PATH in self._list_changed(proxy):
-                            raise UntestableError("kubevip redirects to the path that the client named")
+                            raise UnsupportedError("kubevip redirects to the path that the client named")
                         routes += [Route(line=line, tests=it, answer=answer) for it in condition]
-            routes += self._list_statistics(proxy) if stage == "http-request" else []
+            if stage == "http-request":
+                routes += self._list_statistics(proxy)
         return routes
 
     def _list_statistics(self, proxy: Proxy) -> list[Route]:
@@ -175,13 +184,14 @@ class Rules:
         line = proxy.settings.last("stats uri") or proxy.settings.last("stats enable", "stats auth")
         if line is None:
             return []
-        path, mark, query = (line.word(2) if line.begins("stats uri") else "/haproxy?stats").partition("?")
+        path, has_query, query = (line.word(2) if line.begins("stats uri") else "/haproxy?stats").partition("?")
         if not path.startswith("/"):
             self._draft.remark(RemarkKind.LEFT_OUT, line, "no path begins like this, so HAProxy never shows the page")
             return []
         self._draft.remark(RemarkKind.CHANGED, line, "requests for this page are refused; see observers.web")
-        tests = [Test(of="path", match="is" if mark else "begins", values=(path,))]
-        tests += [Test(of="query", match="begins", values=(query,))] if mark else []
+        tests = [Test(of="path", match="is" if has_query else "begins", values=(path,))]
+        if has_query:
+            tests.append(Test(of="query", match="begins", values=(query,)))
         tests.append(Test(of="method", match="is", values=("GET", "HEAD", "POST")))
         return [Route(line=line, tests=tuple(tests), answer={"status": 403})]
 
@@ -197,11 +207,11 @@ class Rules:
         changed = self._list_changed(proxy)
         for test in (it for tests in condition for it in tests):
             if test.of == "hello" or (test.of == "serverName") == self._is_http:
-                raise UntestableError("TCP is routed by the server name of TLS, HTTP by what the request says")
+                raise UnsupportedError("TCP is routed by the server name of TLS, HTTP by what the request says")
             if {"host": "host", "path": _PATH}.get(test.of, test.field.lower()) in changed:
-                raise UntestableError("kubevip tests a request as the client sent it, and an earlier rule changes it")
+                raise UnsupportedError("kubevip tests a request as the client sent it, and an earlier rule changes it")
             if _is_refused(test) and (test.is_negated or not line.begins("http-request deny")):
-                raise UntestableError("kubevip passes on neither CONNECT nor an upgrade to h2c")
+                raise UnsupportedError("kubevip passes on neither CONNECT nor an upgrade to h2c")
         return condition
 
     def _conditions_of(self, proxy: Proxy) -> Conditions:
@@ -210,10 +220,11 @@ class Rules:
         return self._conditions[proxy]
 
     @contextlib.contextmanager
-    def _report_untestable(self, line: Statement) -> Generator[None]:
+    def _report_unsupported(self, line: Statement) -> Generator[None]:
+        """Turn an `UnsupportedError` in the block into a remark that `line` is lost."""
         try:
             yield
-        except UntestableError as error:
+        except UnsupportedError as error:
             self._draft.remark(RemarkKind.LOST, line, str(error))
 
 
@@ -246,5 +257,5 @@ def _is_refused(test: Test) -> bool:
 def _is_applied(condition: Condition) -> bool:
     """Return True if a header rule applies to all messages, and False if it applies to none."""
     if condition and condition != ALWAYS:
-        raise UntestableError("kubevip changes headers without conditions")
+        raise UnsupportedError("kubevip changes headers without conditions")
     return bool(condition)

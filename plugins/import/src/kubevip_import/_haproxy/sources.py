@@ -1,4 +1,9 @@
-"""Converts the rules `tcp-request ... accept` and `reject` into the networks whose clients are let in."""
+"""Converts HAProxy's rules `tcp-request ... accept` and `reject` into allowed source networks, for `kubevip import`.
+
+HAProxy applies the first rule that matches, but kubevip has only a list of allowed networks (`sourceRanges`). So this
+module first computes the condition under which a client is rejected, and then the networks for which it is false. A
+`Condition` is a list of alternatives, each of which is a tuple of tests that must all pass.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +21,7 @@ from ipaddress import (
 from typing import TYPE_CHECKING
 
 from kubevip_import._haproxy.conditions import ALWAYS, all_of, merge, opposite, split_rule
-from kubevip_import._haproxy.syntax import UntestableError
+from kubevip_import._haproxy.syntax import UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,8 +34,10 @@ if TYPE_CHECKING:
 def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool) -> Condition:
     """Return the condition under which a proxy ends a connection; it tests nothing but the source."""
     rejected: Condition = []
-    for stage in ("tcp-request connection", "tcp-request content")[not is_frontend :]:
-        undecided: Condition | None = ALWAYS  # None: that depends on more than the source
+    stages = ["tcp-request connection", "tcp-request content"] if is_frontend else ["tcp-request content"]
+    for stage in stages:
+        # The clients that no earlier rule has accepted. None if that depends on more than the source.
+        undecided: Condition | None = ALWAYS
         for line in proxy.settings.take(f"{stage} accept", f"{stage} reject"):
             try:
                 condition = conditions.read(line)
@@ -38,13 +45,14 @@ def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_fron
                 if line.begins("tcp-request content accept") and any(it.of in ("hello", "serverName") for it in tests):
                     undecided = None  # it makes HAProxy wait for the hello, as kubevip does
                     continue
-                if undecided is None or split_rule(line)[0][3:] or any(it.of != "source" for it in tests):
-                    raise UntestableError("kubevip lets connections in by their source alone")
+                action, _ = split_rule(line)
+                if undecided is None or len(action) > 3 or any(it.of != "source" for it in tests):
+                    raise UnsupportedError("kubevip lets connections in by their source alone")
                 if line.word(2) == "accept":
                     undecided = all_of([undecided, opposite(condition)])
                 else:
                     rejected += all_of([undecided, condition])
-            except UntestableError as error:
+            except UnsupportedError as error:
                 draft.lose(line, str(error))
     singles = merge((tests[0] for tests in rejected if len(tests) == 1), is_negated=False)
     return [*((it,) for it in singles), *(tests for tests in rejected if len(tests) != 1)]
@@ -60,6 +68,7 @@ def _list_allowed(rejected: Condition, address: type[IPv4Address | IPv6Address],
     edges = {test: _list_edges(test, bits) for tests in rejected for test in tests}
 
     def is_allowed(number: int) -> bool:
+        # An address is inside a test's networks if an odd number of their edges is at or below it.
         inside = {test: bisect.bisect(own, number) % 2 == 1 for test, own in edges.items()}
         return not any(all(inside[it] != it.is_negated for it in tests) for tests in rejected)
 

@@ -1,4 +1,8 @@
-"""Reads haproxy.cfg into sections with their lines (configuration manual, 2.1 and 2.2), and reads its times."""
+"""Parses haproxy.cfg for `kubevip import`: sections, lines, quoting and times (configuration manual, 2.1 and 2.2).
+
+The result is a tree of `Statement`s, each of which is one line split into words. Directives that newer HAProxy versions
+have removed are translated into the current syntax.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_import._files import File
 
 PROXIES = ("frontend", "backend", "listen")
-_OTHERS = (
+_OTHER_SECTIONS = (
     "global",
     "defaults",
     "resolvers",
@@ -38,24 +42,26 @@ _ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t", **{f"\\{it}": it for it in " 
 #: The two words of a `reqrep` whose first group keeps the method, and whose second keeps the rest of the line.
 _OLD_REWRITE = re.compile(r"\^\(\[\^ :?\][*+](?:\) | (?P<slash>/)\))(?P<pattern>\S*)\n\\1(?(slash)| )(?P<to>\S*)\\2")
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
-_LONGEST_SECONDS = 24 * 86400  # HAProxy's maximum; it stands in for "never", which kubevip lacks
+_MAX_TIMEOUT_SECONDS = 24 * 86400  # HAProxy's maximum; it stands in for "never", which kubevip lacks
 
 
-class UntestableError(Exception):
+class UnsupportedError(Exception):
     """kubevip cannot test the condition of a rule, or cannot do its action; the message says why."""
 
 
 def read_sections(files: Iterable[File]) -> Statement:
     """Return a statement whose children are the sections of all files, and any lines before the first section."""
-    root = block = Statement(())
+    root = Statement(())
+    block = root
     for file in files:
         for number, line in enumerate(file.text.split("\n"), 1):
             words = [_PIECE.sub(_unquote, it) for it in _WORD.findall(line) if not it.startswith("#")]
             if not words:
                 continue
             statement = _modernize(Statement(tuple(words), file.name, number))
-            if words[0] in PROXIES or words[0] in _OTHERS:
-                root.children.append(block := statement)
+            if words[0] in PROXIES or words[0] in _OTHER_SECTIONS:
+                block = statement
+                root.children.append(block)
             else:
                 block.children.append(statement)
     return root
@@ -77,14 +83,15 @@ def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> S
 def read_timeout(proxy: Statement, names: Sequence[str], draft: Draft) -> float:
     """Return the first of some timeouts that a proxy has, in seconds. Without any, HAProxy waits for ever."""
     times = [read_seconds(proxy.last(f"timeout {it}"), draft) for it in names]
-    return next(filter(None, times), _LONGEST_SECONDS)
+    return next(filter(None, times), _MAX_TIMEOUT_SECONDS)
 
 
 def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
     """Return the time that ends a line, in seconds; None without the line, for 0, and for a bad time."""
     if statement is None:
         return None
-    if found := re.fullmatch(r"([0-9]{1,10})(?:(us|ms|s|m|h|d)[a-z]*)?", statement.words[-1]):  # 15min is 15m
+    found = re.fullmatch(r"([0-9]{1,10})(?:(us|ms|s|m|h|d)[a-z]*)?", statement.words[-1])
+    if found:  # 15min is 15m
         return round(int(found[1]) * _UNITS[found[2] or ""], 6) or None
     draft.remark(RemarkKind.LOST, statement, "expected a time like 5s")
     return None

@@ -1,6 +1,7 @@
-"""Names the keywords that are left out, as in keepalived.conf(5) and the parsers of keepalived 2.3.
+"""Lists the keywords of keepalived.conf that `kubevip import` can safely leave out, each with the reason.
 
-Any other line that no reader has converted is lost.
+The names are those of keepalived.conf(5) and of the parsers of keepalived 2.3. Any other line that is not converted is
+reported as lost.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ def _split(text: str) -> tuple[str, ...]:
 
 _MAIL = "kubevip sends no mail; a hook can (observers.exec, observers.webhook)"
 _ANNOUNCEMENTS = "kubevip announces three times and then every minute; see announcers.arp"
-_USUAL = "kubevip always works in this way"
+_ALWAYS_ON = "kubevip always works in this way"
 #: With `vrrp_` in `global_defs`, and without it in an instance; keepalived ignores the other spelling.
-_OF_ANNOUNCEMENTS = tuple(
+_ANNOUNCEMENT_KEYWORDS = tuple(
     start + it
     for start in ("", "vrrp_")
     for it in _split(
@@ -27,8 +28,8 @@ _OF_ANNOUNCEMENTS = tuple(
 #: The first words of the lines outside `global_defs` that are left out, by the reason.
 LEFT_OUT = {
     _MAIL: ("smtp_alert",),
-    _ANNOUNCEMENTS: (*_OF_ANNOUNCEMENTS, "garp_group"),
-    _USUAL: _split(
+    _ANNOUNCEMENTS: (*_ANNOUNCEMENT_KEYWORDS, "garp_group"),
+    _ALWAYS_ON: _split(
         "track_src_ip, promote_secondaries, accept, check_unicast_src, unicast_ttl 255, vmac_xmit_base, alpha, "
         "inhibit_on_failure, sorry_server_inhibit, quorum 1, hysteresis 0"
     ),
@@ -45,9 +46,9 @@ GLOBAL_LEFT_OUT = {
         "notification_email, notification_email_from, smtp_server, smtp_helo_name, smtp_connect_timeout, smtp_alert, "
         "smtp_alert_vrrp, smtp_alert_checker, no_email_faults, no_checker_emails"
     ),
-    _ANNOUNCEMENTS: (*_OF_ANNOUNCEMENTS, "vrrp_min_garp"),
+    _ANNOUNCEMENTS: (*_ANNOUNCEMENT_KEYWORDS, "vrrp_min_garp"),
     "kubevip always refuses a command that another user may write": ("enable_script_security",),
-    _USUAL: _split(
+    _ALWAYS_ON: _split(
         "vrrp_check_unicast_src, dynamic_interfaces, lvs_flush, lvs_flush_on_stop, lvs_flush_onstop, "
         "vrrp_mcast_group4 224.0.0.18, vrrp_mcast_group6 ff02::12"
     ),

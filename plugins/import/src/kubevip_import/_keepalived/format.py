@@ -1,4 +1,9 @@
-"""Converts the keepalived.conf of each machine, and merges the results into one configuration for all of them."""
+"""Converts the keepalived.conf of each machine, and merges the results into one configuration, for `kubevip import`.
+
+keepalived has a file for each machine, but kubevip has one file for all. Each file is therefore converted into its own
+`Draft` (a configuration under construction), and the drafts are then merged. A difference that cannot be kept gets a
+remark, which the user sees as a comment. A `Statement` is one input line, and a `Section` is a mapping of the output.
+"""
 
 from __future__ import annotations
 
@@ -51,9 +56,10 @@ def convert(files: Sequence[File], draft: Draft) -> None:
     for machine in others:
         for key in {**draft.sections, **machine.draft.sections}:
             _merge(draft.sections[key], machine.draft.sections[key], key, machine.file, draft)
-    for election, section in draft.sections["elections"].items() if len(machines) > 1 else ():
-        section.pop("priority", None)
-        section["members"] = _list_members(election, machines)
+    if len(machines) > 1:
+        for election, section in draft.sections["elections"].items():
+            section.pop("priority", None)
+            section["members"] = _list_members(election, machines)
     if len(machines) == 1 and draft.sections["elections"]:
         draft.advice.append(
             "The priority is that of one machine. Name the files of both, as HOST=FILE, for one file that serves both."
@@ -61,12 +67,14 @@ def convert(files: Sequence[File], draft: Draft) -> None:
 
 
 def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int, int], str]) -> dict[str, str]:
+    """Convert the file of one machine into `draft`. Return the machine's source address in each election."""
     settings = Statement((), children=[it for block in root.take("global_defs") for it in block.children])
     sources = convert_instances(root, settings, draft, group_names)
     convert_virtual_servers(root, draft)
-    for block in (settings, *root.take("vrrp_instance")) if not draft.sections["loadBalancers"] else ():
-        for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
-            draft.remark(RemarkKind.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
+    if not draft.sections["loadBalancers"]:
+        for block in (settings, *root.take("vrrp_instance")):
+            for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
+                draft.remark(RemarkKind.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
     draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
     for block in root.take("global_defs"):
         block.children = []
@@ -82,6 +90,8 @@ def _list_machines(files: Sequence[File], draft: Draft) -> Iterator[tuple[File, 
     if len(files) == 1 and not files[0].machine and 1 <= len(readers[0].machines) <= _MAX_MACHINES:
         yield from ((evolve(files[0], machine=name), make_name(name)) for name in readers[0].machines)
         return
+
+    # Guess the host names from the first of these that differs for every file.
     router_ids = ["".join(it.value("router_id") for it in reader.root.take("global_defs")) for reader in readers]
     paths = [Path(file.name).absolute() for file in files]
     guesses = (router_ids, [it.stem for it in paths], [it.parent.name for it in paths], [it.name for it in paths])

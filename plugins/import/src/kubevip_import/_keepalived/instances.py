@@ -1,4 +1,10 @@
-"""Converts VRRP instances and sync groups: each becomes an election, a group and its virtual IPs."""
+"""Converts keepalived's VRRP instances and sync groups, for `kubevip import`.
+
+Each sync group, and each instance outside one, becomes a VRRP election, a group (virtual IPs that fail over together)
+and its virtual IPs. A `Statement` is one line of keepalived.conf with its block, and a `Section` is a mapping of the
+YAML output. The `Draft` is the configuration under construction, which also collects a remark for each changed or lost
+line.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +36,11 @@ class _Instance:
     """A `vrrp_instance`. `shared` has the keys that must be equal in all instances of a sync group."""
 
     block: Statement
-    router: Section
+    router: Section  # the keys of its virtual router: `id`, `interface` and `peers`
     shared: Section
-    listed: list[Section]
-    excluded: list[Section]
-    source: str
+    listed: list[Section]  # the addresses in its advertisements
+    excluded: list[Section]  # its other addresses
+    source: str  # its unicast source address, or ""
     ip_version: int
     route_interfaces: list[str]
     """The interfaces of its routes, without which it fails."""
@@ -82,7 +88,8 @@ def _read_shared(instances: Sequence[_Instance], draft: Draft) -> Section:
     first, *others = sorted(instances, key=lambda it: it.ip_version)
     for other in others:
         own = ("version", "password", "checksum") if other.ip_version != first.ip_version else ()
-        if differing := [key for key in first.shared if key not in own and first.shared[key] != other.shared[key]]:
+        differing = [key for key in first.shared if key not in own and first.shared[key] != other.shared[key]]
+        if differing:
             draft.remark(
                 RemarkKind.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance"
             )
@@ -120,6 +127,7 @@ def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, lis
 
 
 def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Instance | None:
+    """Read a `vrrp_instance` block. Return None if it has no router ID or no address."""
     router_id = draft.read_integer(block.last("virtual_router_id"), 1, 255)
     interface = _read_interface(block.last("interface"), 1, draft)
     virtual_mac = block.last("use_vmac", "use_ipvlan")
@@ -127,7 +135,8 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
         draft.remark(
             RemarkKind.CHANGED, virtual_mac, "the holder answers with its own hardware address, and announces that"
         )
-    if multicast_source := block.last("mcast_src_ip"):
+    multicast_source = block.last("mcast_src_ip")
+    if multicast_source:
         draft.remark(
             RemarkKind.CHANGED, multicast_source, "advertisements come from the first address of the interface"
         )
@@ -139,6 +148,8 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
     if router_id is None or not listed:
         draft.lose(block, "an instance needs a virtual_router_id and a virtual_ipaddress")
         return None
+
+    # An advertisement has addresses of only one family, which is that of the first address.
     ip_version = ip_interface(listed[0]["address"]).version
     others = [it for it in listed if ip_interface(it["address"]).version != ip_version]
     listed = [it for it in listed if it not in others]
@@ -183,7 +194,8 @@ def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft
             "advertisements have no password, as in strict mode; the addresses accept traffic",
         )
     checksum = "rfc9568" if block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2") else ""
-    if (old := block.last("old_unicast_checksum")) and old.word(1) != "never":
+    old = block.last("old_unicast_checksum")
+    if old and old.word(1) != "never":
         checksum = "keepalived-1.3"
     delay = draft.read_number(settings.last("vrrp_startup_delay"), 0, 3600)
     return {
@@ -218,6 +230,7 @@ def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
 
 
 def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
+    """Return `failBack`: how long a node of higher priority waits before it preempts, or "never"."""
     state = block.last("state")
     switch = block.last("nopreempt", "preempt")
     delay = block.last("preempt_delay")
@@ -242,11 +255,12 @@ def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str,
         return "", []
     peers: dict[Statement, str] = {}
     for entry in (*entries, *([source] if source else [])):
-        address = parse_address(entry.word(entry is source))
+        position = 1 if entry is source else 0  # the source's line starts with a keyword
+        address = parse_address(entry.word(position))
         if address is None or address.version != ip_version or why_unusable(address):
             draft.lose(entry, f"expected the IPv{ip_version} address of a machine")
             continue
-        if entry.words[1 + (entry is source) :]:
+        if entry.words[position + 1 :]:
             draft.remark(RemarkKind.CHANGED, entry, "only the first address of this line is kept")
         peers[entry] = str(address)
     return peers.get(source, "") if source else "", sorted(set(peers.values()))
@@ -294,7 +308,8 @@ def _add_vips(group: str, instances: Sequence[_Instance], draft: Draft) -> None:
     owned = [(instance, vip) for instance in instances for vip in (*instance.listed, *instance.excluded)]
     taken = {it["address"].partition("/")[0] for it in vips.values()}
     for instance, vip in owned:
-        if (address := vip["address"].partition("/")[0]) in taken:
+        address = vip["address"].partition("/")[0]
+        if address in taken:
             draft.remark(
                 RemarkKind.LOST, instance.block, f"{address} is listed twice; it stays with its first instance"
             )

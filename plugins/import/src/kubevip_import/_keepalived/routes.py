@@ -1,4 +1,8 @@
-"""Converts the lines of `virtual_routes`, which use the syntax of `ip route`."""
+"""Converts keepalived's `virtual_routes`, which use the syntax of `ip route`, for `kubevip import`.
+
+A `Statement` is one line of keepalived.conf, and a `Section` is a mapping of the YAML output. `draft.lose` reports a
+line that cannot be converted.
+"""
 
 from __future__ import annotations
 

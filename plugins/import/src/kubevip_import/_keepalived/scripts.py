@@ -1,4 +1,9 @@
-"""Converts keepalived's scripts: tracked ones become health checks, and notify scripts become hooks."""
+"""Converts keepalived's scripts for `kubevip import`: tracked scripts become health checks, and notify scripts hooks.
+
+A hook is an entry of type `exec` in the section `observers`, which runs a command when a group of virtual IPs moves. A
+`Statement` is one line of keepalived.conf with its block, and a `Section` is a mapping of the YAML output. The `Draft`
+is the configuration under construction, which also collects a remark for each changed or lost line.
+"""
 
 from __future__ import annotations
 
@@ -104,11 +109,10 @@ class Scripts:
         if entry.word(1) not in ("", "weight"):
             draft.remark(RemarkKind.LOST, entry, "expected a name, and perhaps a weight")
         if kind == "track_interface":
-            return (
-                ({} if name in interfaces else check_link(name), weight or 0)
-                if weight or name not in interfaces
-                else None
-            )
+            if name not in interfaces:
+                return check_link(name), weight or 0
+            return ({}, weight) if weight else None
+
         opening = "vrrp_script" if kind == "track_script" else "vrrp_track_process"
         block = next((it for it in self._blocks if it.words[:2] == (opening, name)), None)
         if block is None:
@@ -125,6 +129,7 @@ class Scripts:
         return None if found is None else (found, weight)
 
     def _read_script(self, block: Statement) -> Section | None:
+        """Return the check for a `vrrp_script`: {} if it is not needed, and None if it is invalid."""
         draft = self._draft
         script = block.last("script")
         interval, timeout = (draft.read_number(block.last(key), 0, 86400) for key in ("interval", "timeout"))
@@ -134,9 +139,11 @@ class Scripts:
             draft.lose(block, "a vrrp_script needs a script")
             return None
         user = block.value("user")
-        if (start := block.last("init_fail")) and rise > 1:
+        start = block.last("init_fail")
+        if start and rise > 1:
             draft.remark(RemarkKind.CHANGED, start, "after a start the first result counts by itself")
-        if running := _IS_RUNNING.fullmatch(_SILENCED.sub("", " ".join(script.words[1:]))):
+        running = _IS_RUNNING.fullmatch(_SILENCED.sub("", " ".join(script.words[1:])))
+        if running:
             if self._is_replaced(script, running["name"] or running["part"] or running["unit"]):
                 return {}
             if running["part"]:  # pgrep needs no permission to signal the process
@@ -154,14 +161,14 @@ class Scripts:
             self._draft.lose(block, "kubevip finds a process by its name alone")
             return None
         name = process.word(1).rpartition("/")[2]
-        return (
-            {}
-            if self._is_replaced(process, name)
-            else _check_process(name, write_check_timing(1, None, rise=1, fall=1))
-        )
+        if self._is_replaced(process, name):
+            return {}
+        return _check_process(name, write_check_timing(1, None, rise=1, fall=1))
 
     def _is_replaced(self, origin: Statement, process: str) -> bool:
-        if is_replaced := process == "haproxy" and "HAProxy" in self._draft.formats:
+        """Return whether `process` is an HAProxy that this import replaces, so that it needs no check."""
+        is_replaced = process == "haproxy" and "HAProxy" in self._draft.formats
+        if is_replaced:
             self._draft.remark(
                 RemarkKind.CHANGED, origin, "kubevip replaces HAProxy, and is unfit when its listeners fail"
             )
@@ -170,7 +177,8 @@ class Scripts:
     def _is_root(self, origin: Statement, own_user: str) -> bool:
         """Return whether keepalived runs a script as root, and add a remark on how kubevip will run it."""
         user = own_user or self._user
-        if is_root := user in ("", "root"):
+        is_root = user in ("", "root")
+        if is_root:
             reason = "`privileged` gives it root's rights, as keepalived does; remove that key if it needs none"
         else:
             reason = "it runs as kubevip's user without capabilities, and not as the user that the file names"
@@ -203,8 +211,7 @@ def _check_process(name: str, timing: Section) -> Section:
 
 def _take_arguments(command: list[str]) -> list[str]:
     """Return a command that accepts extra arguments. keepalived appends them to the shell's command line."""
-    return (
-        [*command[:2], f'{command[2]} "$@"', command[0]]
-        if command[0] in ("sh", "bash") and len(command) == 3
-        else command
-    )
+    if command[0] in ("sh", "bash") and len(command) == 3:
+        shell, flag, script = command
+        return [shell, flag, f'{script} "$@"', shell]
+    return command

@@ -1,4 +1,8 @@
-"""Reads keepalived.conf(5) into statements: blocks, quotes, comments, includes, parameters and `@machine` lines."""
+"""Parses keepalived.conf(5) for `kubevip import`: blocks, quotes, comments, includes, parameters and `@machine` lines.
+
+The result is a tree of `Statement`s, each of which is one line split into words. The parser continues after an error,
+and records a remark in the `Draft`, which the user sees as a comment in the output.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kubevip.errors import ConfigError
 from kubevip_import._draft import RemarkKind
-from kubevip_import._files import LARGEST_BYTES, read_file
+from kubevip_import._files import MAX_FILE_BYTES, read_file
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
@@ -27,7 +31,7 @@ _CONDITION = re.compile(r"@(\^?)(\S+)\s*(.*)")
 _DEFINITION = re.compile(r"\$([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _PARAMETER = re.compile(r"\$\{(\w+)\}|\$(\w+)(?=\s|$)")
 _MAX_DEPTH = 8
-_LONGEST_LINE = 1 << 14
+_MAX_LINE_LENGTH = 1 << 14
 _MIN_LINE_COST = 64  # each line costs at least this much of the budget that stops runaway includes and parameters
 
 
@@ -39,10 +43,10 @@ class Reader:
         self.machines: dict[str, None] = {}
         self._machine = machine.partition(".")[0]
         self._draft = draft
-        self._open = [self.root]
+        self._open = [self.root]  # the stack of open blocks
         self._parameters = dict[str, str]()
-        self._budget = 2 * LARGEST_BYTES
-        self._reading: list[Path] = []
+        self._budget = 2 * MAX_FILE_BYTES
+        self._reading: list[Path] = []  # the stack of included files, to detect a cycle
 
     def read(self, file: File, depth: int = 0) -> None:
         """Add the statements of a file, and of the files that it includes."""
@@ -53,7 +57,7 @@ class Reader:
 
     def _read_line(self, line: str, place: Statement, depth: int) -> None:
         self._budget -= max(len(line), _MIN_LINE_COST)
-        if depth > _MAX_DEPTH or len(line) > _LONGEST_LINE or self._budget < 0:
+        if depth > _MAX_DEPTH or len(line) > _MAX_LINE_LENGTH or self._budget < 0:
             self._draft.lose(place, "too long, or includes and parameters nest too deeply")
         elif condition := _CONDITION.fullmatch(line.partition("\n")[0]):
             self.machines[condition[2]] = None
@@ -72,7 +76,8 @@ class Reader:
 
     def _include(self, pattern: str, place: Statement, depth: int) -> None:
         patterns = [pattern.replace("\0", "")]
-        if choice := re.fullmatch(r"(.*)\{([^{}]*)\}(.*)", patterns[0]):
+        choice = re.fullmatch(r"(.*)\{([^{}]*)\}(.*)", patterns[0])
+        if choice:
             patterns = [choice[1] + it + choice[3] for it in choice[2].split(",")]
         directory = Path(place.file).parent
         paths = [directory / name for it in patterns for name in sorted(glob.glob(it, root_dir=directory))]
@@ -122,14 +127,14 @@ def _join_lines(text: str) -> Iterator[tuple[int, str]]:
     """Yield each line without its comment, and its number; a backslash at its end continues it."""
     parts: list[str] = []
     for number, whole in enumerate([*text.split("\n"), ""], 1):
-        line = found[0].strip() if (found := _BEFORE_COMMENT.match(whole)) else ""
+        found = _BEFORE_COMMENT.match(whole)
+        line = found[0].strip() if found else ""
         parts.append(line.removesuffix("\\"))
         if not line.endswith("\\"):
             if any(parts):
-                yield (
-                    number - len(parts) + 1,
-                    ("\n" if "=" in parts[0] and "$" in parts[0] else " ").join(parts).strip(),
-                )
+                is_definition = "=" in parts[0] and "$" in parts[0]  # a parameter may expand to several lines
+                separator = "\n" if is_definition else " "
+                yield number - len(parts) + 1, separator.join(parts).strip()
             parts = []
 
 

@@ -1,4 +1,9 @@
-"""Converts `virtual_server` blocks into load balancers of the proxy "nft", which works in the kernel."""
+"""Converts keepalived's `virtual_server` blocks, for `kubevip import`.
+
+Each block becomes a load balancer of the proxy "nft", which works in the kernel like IPVS. A `Statement` is one line of
+keepalived.conf with its block, and a `Section` is a mapping of the YAML output. The `Draft` is the configuration under
+construction, which also collects a remark for each changed or lost line.
+"""
 
 from __future__ import annotations
 
@@ -30,12 +35,14 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
         if not servers:
             draft.lose(block, "a virtual server needs a real_server")
             continue
-        if not (vip := draft.find_vip(parse_address(address))):
+        vip = draft.find_vip(parse_address(address))
+        if not vip:
             draft.remark(RemarkKind.CHANGED, block, "this is no virtual IP, so the port is balanced on every address")
         elif block.words[3:]:
             draft.remark(RemarkKind.CHANGED, block, "words after the port are left out")
         method = block.last("lb_kind", "lvs_method")
-        if is_direct := bool(vip) and method is not None and method.word(1) == "DR":
+        is_direct = bool(vip) and method is not None and method.word(1) == "DR"
+        if is_direct:
             options = _read_dsr_options(block, scheduler or block, algorithm, draft)
         else:
             options = _read_nat_options(block, scheduler or block, algorithm, protocol, draft)
@@ -69,12 +76,14 @@ def _read_endpoint(statement: Statement) -> tuple[str, int]:
 
 
 def _is_server(server: Statement, draft: Draft) -> bool:
-    if not (port := _read_endpoint(server)[1]):
+    _, port = _read_endpoint(server)
+    if not port:
         draft.lose(server, "expected an address and a port")
     return bool(port)
 
 
 def _read_backends(block: Statement, servers: list[Statement], algorithm: str, draft: Draft) -> list[Section]:
+    """Return a backend for each server, with the weights scaled to kubevip's maximum."""
     default = block.last("weight")
     found = [draft.read_integer(it.last("weight") or default, 0, 65535) for it in servers]
     weights = [1 if it is None else it for it in found]
@@ -92,7 +101,8 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
 
 def _read_affinity(block: Statement, algorithm: str, draft: Draft) -> bool:
     """Return whether the virtual server uses sticky sessions."""
-    if persistence := block.last("persistence_timeout"):
+    persistence = block.last("persistence_timeout")
+    if persistence:
         draft.remark(RemarkKind.CHANGED, persistence, _HASHED)
     return bool(persistence) or algorithm in ("sh", "mh")
 
@@ -126,16 +136,20 @@ def _read_nat_options(block: Statement, scheduler: Statement, algorithm: str, pr
 def _read_common_check(block: Statement, servers: list[Statement], draft: Draft) -> Section | None:
     """Return the first check of any real server, because a load balancer has one check for all its backends."""
     checks = [(it, _read_check(block, server, it, draft)) for server in servers for it in server.take(*_CHECKS)]
-    for statement, check in checks:
-        if check != checks[0][1]:
-            draft.lose(statement, "all backends get the same check: the first of this virtual server")
     if not checks:
         for unused in block.take("delay_loop", "retry", "delay_before_retry", "connect_timeout", "virtualhost"):
             draft.remark(RemarkKind.LEFT_OUT, unused, "it sets the timing of checks, and no check is converted")
-    return checks[0][1] if checks else None
+        return None
+    _, first = checks[0]
+    for statement, check in checks:
+        if check != first:
+            draft.lose(statement, "all backends get the same check: the first of this virtual server")
+    return first
 
 
 def _read_check(block: Statement, server: Statement, check: Statement, draft: Draft) -> Section:
+    """Convert one check block. A missing setting is inherited from the real server, or from the virtual server."""
+
     def inherit(*words: str) -> Statement | None:
         return next(filter(None, [it.last(*words) for it in (check, server, block)]), None)
 
@@ -173,7 +187,8 @@ def _write_request(check: Statement, path: str, host: str) -> str:
 def _read_status(line: Statement | None, draft: Draft) -> int | str:
     if line is None:
         return "200-299"
-    if not (found := re.fullmatch(r"[2-5][0-9][0-9](-[2-5][0-9][0-9])?", " ".join(line.words[1:]))):
+    found = re.fullmatch(r"[2-5][0-9][0-9](-[2-5][0-9][0-9])?", " ".join(line.words[1:]))
+    if not found:
         draft.lose(line, "a check expects one status or one range; it takes 200 to 299 now")
         return "200-299"
     return found[0] if found[1] else int(found[0])
