@@ -1,6 +1,6 @@
 "use strict";
 // Keeps the page fresh: asks for it again, and changes only what differs, so that focus, selection and what was
-// opened stay. Without this the page is complete, and the browser loads it anew now and then.
+// opened stay. Without this the page is complete, and the browser reloads it periodically.
 
 const EVERY = 2000, PATIENCE = 4000; // milliseconds
 const pause = document.getElementById("pause"), filter = document.getElementById("filter");
