@@ -119,7 +119,7 @@ def test_simulator_finds_voters_that_run_ahead_of_the_record():
 
 def test_simulator_finds_an_epoch_that_starts_without_a_majority(monkeypatch):
     world = settled(3)
-    monkeypatch.setattr(EpochRules, "_has_enough", staticmethod(lambda record, stopped, nodes: bool(stopped)))
+    monkeypatch.setattr(EpochRules, "_blocks_quorum", staticmethod(lambda record, stopped, nodes: bool(stopped)))
     world.leave_alone_with_api(world.machines["n3"])
     with pytest.raises(ViolationError, match="before the lease of"):
         wait(world, 15)

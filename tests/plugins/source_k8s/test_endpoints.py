@@ -8,9 +8,9 @@ from kubevip_source_k8s._objects.endpoints import (
     active,
     all_of,
     backends_of,
+    draining_backends_of,
     endpoints_of_endpoints,
     endpoints_of_slice,
-    resting_of,
 )
 
 
@@ -82,7 +82,7 @@ def test_backend_port_is_guessed_when_the_service_is_unknown() -> None:
 
 def test_listed_endpoint_rests_when_it_is_not_ready() -> None:
     def resting(*listed: dict[str, object], version: int = 4) -> list[tuple[str, int]]:
-        found = resting_of(endpoints_of_slice(slice_of(*listed)), HTTP, version)
+        found = draining_backends_of(endpoints_of_slice(slice_of(*listed)), HTTP, version)
         return [(str(backend), backend.weight) for backend in found]
 
     ready, waiting = endpoint("10.0.0.1"), endpoint("10.0.0.2", ready=False)

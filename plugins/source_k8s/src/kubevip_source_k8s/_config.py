@@ -1,4 +1,9 @@
-"""Configuration of the source, and the namespace of this Pod."""
+"""The configuration of the source `k8s` and of the agent `k8s-group`.
+
+The source turns Kubernetes Services into virtual IPs. The agent is a background task that tells the raft election which
+nodes the cluster has. A group is a set of virtual IPs that fail over together, and its holder is the node that answers
+for them. The docstrings of the configuration classes and their fields appear in the reference manual.
+"""
 
 from __future__ import annotations
 
@@ -357,7 +362,7 @@ class K8sSourceConfig(ApiOptions):
 
     @property
     def balances(self) -> bool:
-        """Whether kubevip's listeners balance."""
+        """Whether kubevip runs the load balancers, instead of kube-proxy."""
         return self.mode is Mode.CONFIG_MAP or self.balance is Balance.KUBEVIP
 
     @property

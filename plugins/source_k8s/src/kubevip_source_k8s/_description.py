@@ -1,4 +1,9 @@
-"""Describes the source for `kubevip check` and `plan`, and examines the cluster for `kubevip doctor`."""
+"""Describes the source for `kubevip check` and `plan`, and examines the cluster for `kubevip doctor`.
+
+These commands run without a daemon. `describe` and `make_sample_state` look only at the configuration of the Kubernetes
+source. `examine` also contacts the API server, and reads the node's interfaces from the `Outlook`, the core's
+description of the node that is being checked.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +64,12 @@ def make_sample_state(config: K8sSourceConfig) -> Desired:
     listener = LoadBalancer(
         name=vip.name, protocol="tcp", proxy=config.proxy or "tcp", port=1, bind_to=(vip.name,), places=PLACES
     )
+    instances = settings.instances
+    if config.bgp is not None:
+        announcer, _ = make_announcer(config, {}, {})
+        instances = (*instances, announcer)
     return Desired(
-        instances=settings.instances
-        if config.bgp is None
-        else (*settings.instances, make_announcer(config, {}, {})[0]),
+        instances=instances,
         groups=settings.groups,
         vips=(vip,),
         load_balancers=(listener,) if config.balances else (),

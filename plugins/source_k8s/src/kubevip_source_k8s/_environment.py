@@ -1,4 +1,8 @@
-"""Reads KUBECONFIG and the variables of kube-vip's service Pods, where there is no configuration file."""
+"""Configures the Kubernetes source from environment variables, when kubevip starts without a configuration file.
+
+This lets kubevip replace the image in the Pods that kube-vip runs for Services. The result is a `Section`: the keys
+that the configuration would have had under `sources.k8s`, with the variable that each key came from, for messages.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,12 @@ from kubevip_source_k8s._config import CONFIG_MAP, Balance, Mode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-#: strconv.ParseBool, which reads these values in kube-vip.
+#: The values that Go's strconv.ParseBool accepts, with which kube-vip reads these variables.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
-#: The variables of kube-vip's control plane. They belong to a file of its format, and have no effect without one.
-OF_A_FILE = (
+#: The variables of kube-vip's control plane. They override keys of a configuration file, and are an error without one.
+FILE_OVERRIDES = (
     "vip_address",
     "vip_singlenode",
     "vip_startleader",
@@ -41,7 +45,8 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
     :raises ConfigError: when a variable is invalid, or needs a configuration file.
     """
-    if ignored := [name for name in ("address", "cp_enable", "svc_enable") if environment.get(name)]:
+    ignored = [name for name in ("address", "cp_enable", "svc_enable") if environment.get(name)]
+    if ignored:
         logging.getLogger("kubevip.k8s").warning("%s: only `kubevip manager` reads that", ", ".join(ignored))
     if not any(environment.get(name) for name in ("vip_interface", "vip_configmap", "vip_arp")):
         if not environment.get("KUBECONFIG"):
@@ -51,7 +56,7 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
         return Section(provider="k8s", data=data, places=Places(root=Place(file="environment")))
     problems = [
         _problem(name, "belongs to a configuration file, and there is none: name one with --config, or leave it out")
-        for name in OF_A_FILE
+        for name in FILE_OVERRIDES
         if environment.get(name) and environment[name] not in _FALSE
     ]
     arp = environment.get("vip_arp") or "false"

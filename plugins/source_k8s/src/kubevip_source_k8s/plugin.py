@@ -1,4 +1,12 @@
-"""The configuration source "k8s", and the agent "k8s-group"."""
+"""The entry point of the Kubernetes source `k8s` and of the agent `k8s-group`.
+
+A source tells kubevip's core which virtual IPs and load balancers to run; this one takes them from Services or from a
+ConfigMap. An agent is a background task; this one tells the raft election which nodes the cluster has.
+
+The core calls the two hooks at the end and gets a `Provider` for each: a name, a configuration class, and the functions
+that run it, describe it (`kubevip check`) and test it (`kubevip doctor`). An `Outlook` describes the node that is
+checked. The functions import the implementation only when they are called.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +65,7 @@ async def examine_k8s(config: K8sSourceConfig, outlook: Outlook) -> Sequence[Fin
 
 
 def forecast_k8s(config: K8sSourceConfig) -> Desired:
-    """Return the instances and groups that all objects to be read will have in common."""
+    """Return a sample of the desired state, so that the core can validate the settings without the cluster."""
     from kubevip_source_k8s._description import make_sample_state
 
     return make_sample_state(config)

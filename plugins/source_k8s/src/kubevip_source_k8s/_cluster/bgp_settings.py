@@ -1,4 +1,9 @@
-"""Chooses the BGP peers and advertisements of this node, from the address pools and the labels of Nodes."""
+"""Keeps this node's BGP peers and advertisements in step with the address pools and the labels of Nodes.
+
+An address pool can say which nodes announce its addresses, and to which BGP peers. `ServicesSource` runs `BgpSettings`,
+which watches the pools and passes the result to the `Translator`, the class that turns Services into virtual IPs. The
+peers become the configuration of the announcer `bgp`, the plugin that advertises the routes.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +49,7 @@ class BgpSettings:
 
     @property
     def reflectors(self) -> Sequence[Reflector[Any]]:
-        """The copies of the objects that define the pools."""
+        """The watched caches of the objects that define the pools."""
         return self._pool_maps.reflectors if self._pool_maps is not None else ()
 
     @property
@@ -85,7 +90,7 @@ class BgpSettings:
 
 
 def _recall_nothing(_: object) -> None:
-    return None
+    """Replace `DiskCache.recall` when there is no disk cache: there is never a saved copy."""
 
 
 class _NodeLabels:

@@ -1,4 +1,10 @@
-"""The source of `mode: configmap`: the entries of one ConfigMap, and the endpoints of the Services that they name."""
+"""The Kubernetes source in `mode: configmap`: turns the entries of one ConfigMap into virtual IPs and load balancers.
+
+kube-vip's first cloud provider writes one entry for each Service: an address, a port and the Service's name. This
+module watches the ConfigMap, the Services and their endpoints, each with a `Reflector` (a list-and-watch cache). It
+passes each entry as an address request to the `Translator`, which computes the desired state. `Publication` sends that
+state to kubevip's core through the `Feed`.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +53,8 @@ class ConfigMapSource:
         self._publication = Publication(
             self._translator, self._event_writer, node=node, about=self._about, owner=lambda key: self._owner
         )
-        self._requests: dict[str, AddressRequest] = {}
-        self._is_refused = False
+        self._requests: dict[str, AddressRequest] = {}  # the valid entries, by uid
+        self._is_refused = False  # whether the current version of the ConfigMap is invalid as a whole
         self._feed: Feed | None = None
 
     async def run(self, feed: Feed) -> None:
@@ -79,6 +85,7 @@ class ConfigMapSource:
         }
 
     def _about(self, owner: str) -> tuple[JsonObject, str] | None:
+        """Return the object and the kind for an Event about `owner`, or None if `owner` is not this ConfigMap."""
         config_map = self._config_map.objects.get(self._key) if owner == self._owner else None
         return (config_map, CONFIG_MAPS.kind) if config_map is not None else None
 
@@ -122,6 +129,7 @@ class ConfigMapSource:
         self._name_ports()
 
     def _name_ports(self) -> None:
+        """Pass the requests to the translator, with the port names from their Services and with their endpoints."""
         named: dict[Hashable, AddressRequest] = {
             key: with_names(request, self._services.objects.get(request.service))
             for key, request in self._requests.items()

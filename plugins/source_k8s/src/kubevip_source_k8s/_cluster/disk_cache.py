@@ -1,4 +1,9 @@
-"""Saves the cluster's objects on disk, so that kubevip can start while the API server is unreachable."""
+"""Saves the cluster's objects on disk, so that kubevip can start while the API server is unreachable.
+
+The Kubernetes source keeps each collection (Services, Nodes and so on) in a `Reflector`, a list-and-watch cache.
+`DiskCache` regularly writes a copy of these caches to one file. After a restart, a reflector whose first list fails
+starts from its copy, so the node can still hold the virtual IPs of the Services.
+"""
 
 from __future__ import annotations
 
@@ -28,18 +33,18 @@ CACHE_FILE = "cluster.jsonl"
 
 #: The minimum interval between saves. A busy cluster has thousands of endpoints, and the disk may be an SD card.
 SAVE_SECONDS = 30.0
-#: The first save comes sooner: the process may end.
+#: The first save comes sooner, so that a process that lives only briefly also leaves a file.
 FIRST_SAVE_SECONDS = 2.0
 
 
 class DiskCache:
-    """The file with the copies of the collections that a source follows."""
+    """Loads and saves the file with the copies of the watched collections."""
 
     def __init__(self, path: Path, api: Api) -> None:
         self._path = path
         self._api = api
-        self._cluster = ""
-        self._copies: dict[str, Copy] = {}
+        self._cluster = ""  # identifies the cluster that the copies came from
+        self._copies: dict[str, Copy] = {}  # by API path
         self._limiter = CapacityLimiter(1)
         self._changed = Event()
         self._is_urgent = Event()
@@ -86,7 +91,8 @@ class DiskCache:
             cluster = self._identity() or self._cluster
             before = self._copies if cluster == self._cluster else {}
             # A collection that is being listed keeps its previous copy, because the list may never complete.
-            copies = [copy for it in reflectors if (copy := _copy_of(it) or before.get(it.path)) is not None]
+            found = (_copy_of(it) or before.get(it.path) for it in reflectors)
+            copies = [copy for copy in found if copy is not None]
             self._cluster = cluster
             self._copies = {copy.path: copy for copy in copies}
             lines = (f"{line}\n" for line in lines_of(cluster, copies))
@@ -123,9 +129,9 @@ def make_cached_reflector(
     """Return a reflector that starts from its copy in `disk_cache` if the API server provides no list."""
 
     def recall() -> tuple[str, Mapping[Key, KeptT]] | None:
-        return disk_cache.recall(made.path) if disk_cache is not None else None
+        return disk_cache.recall(reflector.path) if disk_cache is not None else None
 
-    made: Reflector[KeptT] = Reflector(
+    reflector: Reflector[KeptT] = Reflector(
         api, resource, keep=keep, namespace=namespace, rng=rng, recall=recall, **selectors
     )
-    return made
+    return reflector

@@ -1,4 +1,11 @@
-"""Adds the agents `egress` and `port-filter` to the desired state, and watches the data that their rules need."""
+"""Adds the firewall rules for Kubernetes Services to the desired state, and watches the data that the rules need.
+
+Two agents (plugins that run as background tasks on each node) apply the rules. `egress` gives a Service's address to
+the outgoing connections of its Pods. `port-filter` drops traffic to ports that no Service uses, and resets unknown
+connections. The Kubernetes source calls `FirewallAgents.complete` before it publishes each desired state.
+
+The rules depend on which virtual IPs this node holds, so `run` follows the node's status (a `Snapshot`).
+"""
 
 from __future__ import annotations
 
@@ -30,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class FirewallAgents:
-    """Completes each snapshot with the agents that the configuration asks for.
+    """Builds the configuration of the firewall agents that the source's settings ask for.
 
     :param on_change: called when the held addresses or the networks of Pods have changed.
     """
@@ -43,13 +50,15 @@ class FirewallAgents:
         self._on_change = on_change
         self._nodes = Reflector(api, NODES, keep=pod_networks_of, rng=rng, is_optional=True)
         self._egress: dict[Key, Egress] = {}
-        self._is_needed = Latest(False)
-        self._held: dict[str, IPAddress] = {}
+        self._is_needed = Latest(False)  # whether any Service has ever asked for egress
+        self._held: dict[str, IPAddress] = {}  # the virtual IPs that this node holds, by name
         self._usable: dict[str, IPAddress] = {}  # the virtual IPs that are held here, or could be
-        self._filtered: set[IPAddress] = set()
-        self._cluster: list[str] | None = None  # until the Nodes are listed
-        self._port_filter: tuple[object, Mapping[str, object]] | None = None  # what it was made of, and its section
-        self._resets: tuple[object, list[str]] | None = None  # the assignments, and their addresses
+        self._filtered: set[IPAddress] = set()  # the addresses in the current port filter
+        self._cluster_networks: list[str] | None = None  # exempt from egress; None until the Nodes are listed
+        #: The inputs of the last port filter, and the filter's configuration.
+        self._port_filter: tuple[object, Mapping[str, object]] | None = None
+        #: The last assignment of addresses to Services, and the sorted addresses in it.
+        self._resets: tuple[object, list[str]] | None = None
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Note a changed Service, and whether it asks for egress."""
@@ -68,7 +77,7 @@ class FirewallAgents:
             seen = Snapshot()
             while True:
                 snapshot = status.value
-                if self._note_vips(snapshot, seen):
+                if self._update_vips(snapshot, seen):
                     self._on_change()
                 seen = snapshot
                 await status.wait_for_change(snapshot)
@@ -77,34 +86,38 @@ class FirewallAgents:
         await self._is_needed.wait_until(bool)
         await self._nodes.run(self._on_nodes)
 
-    def _note_vips(self, snapshot: Snapshot, seen: Snapshot) -> bool:
-        """Note the virtual IPs that have changed; return whether that may change the section of an agent."""
-        is_moved = is_refiltered = False
+    def _update_vips(self, snapshot: Snapshot, seen: Snapshot) -> bool:
+        """Record the virtual IPs that have changed. Return whether that may change an agent's configuration."""
+        held_changed = filter_changed = False
         for name, vip in snapshot.vips_since(seen).items():
             held = self._held.pop(name, None)
             usable = self._usable.pop(name, None)
             if vip is not None and vip.is_held:
                 self._held[name] = vip.address
-                is_refiltered |= held is None and vip.address not in self._filtered
+                filter_changed |= held is None and vip.address not in self._filtered
             if vip is not None and (vip.is_held or vip.health.level is not Level.FAILED):
                 self._usable[name] = vip.address
-            is_moved |= self._held.get(name) != held
-            is_refiltered |= self._usable.get(name) != usable
-        if is_moved or is_refiltered:
+            held_changed |= self._held.get(name) != held
+            filter_changed |= self._usable.get(name) != usable
+        if held_changed or filter_changed:
             self._port_filter = None
-        return (is_moved and bool(self._egress)) or (is_refiltered and self._config.only_service_ports)
+        return (held_changed and bool(self._egress)) or (filter_changed and self._config.only_service_ports)
 
     def complete(self, translation: Translation) -> Desired:
-        """Return the snapshot of a translation, with the agents."""
+        """Return the desired state of `translation`, with the firewall agents added."""
         desired = translation.desired
         assigned = translation.assigned
         if self._config.egress:
             rules: list[Mapping[str, object]] = []
             here = set(self._held.values() if self._egress else ())
-            for key, egress in sorted(self._egress.items()) if self._cluster is not None else ():
-                held = [it for it in assigned.get(key, ()) if it in here]
-                rules += egress_rules(egress, held, self._translator.local_endpoints(key))
-            desired = with_agent(desired, "egress", {"rules": rules, "cluster": self._cluster if rules else []})
+            if self._cluster_networks is not None:
+                for key, egress in sorted(self._egress.items()):
+                    held = [it for it in assigned.get(key, ()) if it in here]
+                    rules += egress_rules(egress, held, self._translator.local_endpoints(key))
+            desired = with_agent(
+                desired, "egress", {"rules": rules, "cluster": self._cluster_networks if rules else []}
+            )
+
         section: dict[str, object] = {}
         if self._config.reset_unknown:
             if self._resets is None or self._resets[0] is not assigned:
@@ -113,9 +126,9 @@ class FirewallAgents:
         if self._config.only_service_ports:
             # Most changes in a cluster affect only endpoints, so the port filter is rebuilt only when its inputs
             # change.
-            made_of = assigned, self._translator.held_elsewhere, self._translator.only_interfaces()
-            if self._port_filter is None or self._port_filter[0] != made_of:
-                self._port_filter = made_of, self._make_port_filter(translation)
+            inputs = assigned, self._translator.held_elsewhere, self._translator.only_interfaces()
+            if self._port_filter is None or self._port_filter[0] != inputs:
+                self._port_filter = inputs, self._make_port_filter(translation)
             section |= self._port_filter[1]
         return with_agent(desired, "port-filter", section) if section else desired
 
@@ -126,8 +139,8 @@ class FirewallAgents:
         section: dict[str, object] = {"open": ports, "devices": self._translator.only_interfaces()}
         if self._config.only_allocated:  # otherwise another program's Service may use the same address
             # A request lists only a Service's first ports, and kube-proxy still has to translate the remaining ports.
-            long = (addresses for request, addresses in requests if len(request.ports) >= MAX_PORTS)
-            section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in long for it in addresses})
+            truncated = (addresses for request, addresses in requests if len(request.ports) >= MAX_PORTS)
+            section["beforeNat"] = sorted(ports.keys() - {str(it) for addresses in truncated for it in addresses})
         return section
 
     def _find_filtered(self, requests: Iterable[AddressRequest]) -> set[IPAddress]:
@@ -143,6 +156,7 @@ class FirewallAgents:
 
     def _on_nodes(self, changes: object) -> None:
         of_nodes = (network for networks in self._nodes.objects.values() for network in networks)
-        if (found := cluster_networks(self._config.cluster_networks, of_nodes)) != self._cluster:
-            self._cluster = found
+        found = cluster_networks(self._config.cluster_networks, of_nodes)
+        if found != self._cluster_networks:
+            self._cluster_networks = found
             self._on_change()

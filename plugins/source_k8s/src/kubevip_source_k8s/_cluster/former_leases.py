@@ -1,7 +1,11 @@
-"""Takes over the Leases of a previous installation, so that a migration to raft never causes a split brain.
+"""Takes over the Kubernetes Leases of a previous installation, so that a migration to raft causes no split brain.
 
-Pods of kube-vip or of an earlier kubevip hold addresses while they hold these Leases. This node holds an address only
-after its Lease is free. `_objects/quorum/former_lease.py` explains how the nodes then keep the Lease.
+Pods of kube-vip or of an earlier kubevip hold addresses while they hold these Leases. The new Pods elect by raft and
+need no Lease, but must not hold an address while an old Pod does. So the Kubernetes source asks `may_hold` for each
+address. When a Lease becomes free, one new node takes it for all new nodes, with a duration of decades. A node that
+stops shortens the Lease, and the remaining nodes lengthen it again.
+
+There is one common Lease. A Service with `externalTrafficPolicy: Local` may also have had a Lease for its own address.
 """
 
 from __future__ import annotations
@@ -90,25 +94,27 @@ class FormerLeases:
         self._disk_cache = disk_cache
         self._on_taken = on_taken
         self._only_waits = only_waits
-        self._owners: Sequence[JsonObject] | None = None  # until the API was asked
+        #: The owner references to write; None until the API server was asked.
+        self._owners: Sequence[JsonObject] | None = None
         self._unused: set[str] = set()  # with `only_waits`: the Leases that no kubevip holds
-        self._leases: dict[str, FormerLease] = {self._base.name: FormerLease()}
+        self._leases: dict[str, FormerLease] = {self._base.name: FormerLease()}  # by name
+        #: The address of each Lease; None for the common Lease.
         self._addresses: dict[str, IPAddress | None] = {self._base.name: None}
         self._wakeup = Event()
-        self._followed: set[Reflector[JsonObject]] = set()
+        self._followed: set[Reflector[JsonObject]] = set()  # the reflectors that have delivered their first list
         self._last_error = ""
         follow = partial(make_cached_reflector, api, LEASES, kept_lease, rng, disk_cache, self._base.namespace)
-        self._shared = follow(field_selector=f"metadata.name={self._base.name}")
+        self._common = follow(field_selector=f"metadata.name={self._base.name}")
         self._local = follow(label_selector=f"{SCOPE_LABEL}={scope_label(self._base)}") if with_local else None
 
     @property
     def reflectors(self) -> Sequence[Reflector[Any]]:
-        """The copies of the Leases."""
-        return [self._shared, self._local] if self._local is not None else [self._shared]
+        """The watched caches of the Leases."""
+        return [self._common, self._local] if self._local is not None else [self._common]
 
     @property
     def is_known(self) -> bool:
-        """Whether the holders of the Leases are known, or may not be read."""
+        """Whether the holders of the Leases are known, or the API server refuses to list the Leases."""
         return all(it.synced.value or it.refusal.value for it in self.reflectors)
 
     @property
@@ -125,7 +131,8 @@ class FormerLeases:
             return ""
         name, holder = waiting[0]
         more = f", and {len(waiting) - 1} more Leases" if len(waiting) > 1 else ""
-        if error := next((it.refusal.value for it in self.reflectors if it.refusal.value), self._last_error):
+        error = next((it.refusal.value for it in self.reflectors if it.refusal.value), self._last_error)
+        if error:
             return f"Lease {self._base.namespace}/{name} cannot be taken over{more}: {error}"
         who = f"is held by {holder.partition('_')[0]}" if holder else "is about to be taken over"
         return f"Lease {self._base.namespace}/{name} {who}{more}: until then this node holds none of its addresses"
@@ -147,6 +154,7 @@ class FormerLeases:
         return self._is_clear(name)
 
     def _is_clear(self, name: str) -> bool:
+        """Return whether the Lease `name` allows this node to hold its addresses."""
         return self._leases[name].is_taken or name in self._unused
 
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
@@ -172,7 +180,8 @@ class FormerLeases:
         wakeup = self._wakeup
         now = current_time()
         times = {name: lease.free_at for name, lease in self._leases.items() if not self._is_settled(name)}
-        if not (due := [name for name, time in times.items() if time <= now]):
+        due = [name for name, time in times.items() if time <= now]
+        if not due:
             with move_on_at(min(times.values(), default=math.inf)):
                 await wakeup.wait()
             return
@@ -184,8 +193,9 @@ class FormerLeases:
             await self._write_lease(name)
 
     def _is_settled(self, name: str) -> bool:
+        """Return whether the Lease `name` needs no further write."""
         lease = self._leases[name]
-        if self._only_waits:  # an earlier release has taken a long one
+        if self._only_waits:  # a long Lease was taken by an earlier release, and must be shortened
             return not lease.is_long and name in self._unused
         return lease.is_long and (lease.has_owner or self._owners == [])
 
@@ -217,7 +227,7 @@ class FormerLeases:
             self._followed.add(reflector)
             names |= self._leases.keys()
         for name in names & self._leases.keys():
-            if (name == self._base.name) is (reflector is self._shared):
+            if (name == self._base.name) is (reflector is self._common):
                 self._observe_copy(reflector, name)
                 if self._disk_cache is not None and self._leases[name].is_taken:
                     self._disk_cache.touch(is_urgent=True)  # save the reflector's copy
@@ -237,9 +247,9 @@ class FormerLeases:
         if self._only_waits:
             self._note_use(name)
         elif lease.is_taken != was_taken:
-            what = (
-                "these nodes now hold its addresses, and elect by raft" if lease.is_taken else "another holder took it"
-            )
+            what = "another holder took it"
+            if lease.is_taken:
+                what = "these nodes now hold its addresses, and elect by raft"
             log.info("Lease %s/%s: %s", self._base.namespace, name, what)
         if (self._is_clear(name), lease.is_of_kubevip) != (was_clear, was_of_kubevip):
             self._on_taken(self._addresses[name])
@@ -257,6 +267,7 @@ class FormerLeases:
             lease.postpone(current_time() + WITHDRAW_SECONDS)  # time for another old Pod to take the released Lease
 
     async def _find_owners(self) -> Sequence[JsonObject]:
+        """Return this Pod's service account as an owner reference, so that an uninstall deletes the Lease."""
         body = {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
         try:
             review = await self._api.request("POST", _REVIEWS, body=body, timeout_seconds=REQUEST_SECONDS)
@@ -289,6 +300,7 @@ class FormerLeases:
             raise
 
     async def _write_lease(self, name: str) -> None:
+        """Take the Lease `name`, or with `only_waits` shorten it. After a failure, schedule a retry."""
         lease = self._leases[name]
         namespace = self._base.namespace
         version = lease.version

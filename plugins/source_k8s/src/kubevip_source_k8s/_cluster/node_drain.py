@@ -1,4 +1,9 @@
-"""Watches this node's Node object, so that addresses move away if it is cordoned, excluded or has no network."""
+"""Watches this node's Node object, so that addresses move away if it is cordoned, excluded or has no network.
+
+The Kubernetes source runs `NodeDrain`, and passes its result on to the election. A drained node is the last choice for
+every virtual IP. With `lastResort: false`, an excluded or deleted node also gets a ban: after a short time for an
+orderly failover, the node stops being a candidate, even for addresses that no other node can hold.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,8 @@ MOVE_SECONDS = 3.0
 _NO_NETWORK = "NetworkUnavailable"
 
 
-def _kept(node: JsonObject) -> JsonObject:
+def _drain_states(node: JsonObject) -> JsonObject:
+    """Reduce a Node to the flags that can drain it, which is all that the cache has to keep."""
     conditions = objects(inner(node, "status"), "conditions")
     return {
         _NO_NETWORK: any((it.get("type"), it.get("status")) == (_NO_NETWORK, "True") for it in conditions),
@@ -41,11 +47,11 @@ def _kept(node: JsonObject) -> JsonObject:
     }
 
 
-def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
-    """Return the kept fields of a Node, with its labels, and the annotations with `prefix`, which is removed."""
+def _drain_states_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
+    """Reduce a Node to its drain flags, its labels, and its annotations under `prefix`, without that prefix."""
     annotations = inner(node, "metadata", "annotations") if prefix is not None else dict[str, object]()
     chosen = {key.partition("/")[2]: it for key, it in annotations.items() if key.partition("/")[0] == prefix}
-    return {**_kept(node), "labels": dict(inner(node, "metadata", "labels")), "annotations": chosen}
+    return {**_drain_states(node), "labels": dict(inner(node, "metadata", "labels")), "annotations": chosen}
 
 
 class NodeDrain:
@@ -79,15 +85,15 @@ class NodeDrain:
         self._disk_cache = disk_cache
         self._on_change = on_change
         self._is_last_resort = is_last_resort
-        kept = partial(_kept_with_labels, prefix=annotation_prefix)
+        kept = partial(_drain_states_with_labels, prefix=annotation_prefix)
         self._own = make_cached_reflector(api, NODES, kept, rng, disk_cache, field_selector=f"metadata.name={node}")
-        self._all = make_cached_reflector(api, NODES, _kept, rng, disk_cache)
-        self._needs_others = Event()
-        self._was_listed = False
+        self._all = make_cached_reflector(api, NODES, _drain_states, rng, disk_cache)
+        self._needs_others = Event()  # set once this node is excluded; only then are all Nodes watched
+        self._was_listed = False  # whether this Node was ever seen, so that its absence means a deletion
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:
-        """The copies of this node, and of all nodes."""
+        """The watched caches of this Node, and of all Nodes."""
         return self._own, self._all
 
     @property
@@ -121,6 +127,7 @@ class NodeDrain:
             await self._all.run(self._on_nodes)
 
     async def _ban_when_moved(self) -> None:
+        """Each time this node has to give up its addresses, wait `MOVE_SECONDS` and then impose the ban."""
         while True:
             await self.reason.wait_until(lambda reason: reason.is_severe)
             with move_on_after(MOVE_SECONDS):
@@ -141,6 +148,7 @@ class NodeDrain:
         self._was_listed |= bool(self._own.objects)
 
     def _find_reason(self) -> DrainReason:
+        """Return the most severe reason why this node is drained."""
         if self._was_listed and not self._own.objects:
             return DrainReason.DELETED
         found = [state for own in self._own.objects.values() for state in self._states if own.get(state.value)]

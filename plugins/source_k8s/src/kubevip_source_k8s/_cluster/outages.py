@@ -1,4 +1,9 @@
-"""Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone."""
+"""Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone.
+
+Every node regularly reviews the addresses of the Services. Each address belongs to a group, whose election chooses its
+holder: the node that answers for the address. If the election has had no holder for longer than a failover takes, the
+node sends the Kubernetes Event `NoHolder` for each Service with that address.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,9 @@ if TYPE_CHECKING:
 REVIEW_SECONDS = 2.0
 OUTAGE_SECONDS = 5.0
 
+#: The number of addresses or groups that are reviewed before other tasks get to run.
 _BATCH_SIZE = 100
+#: The number of node names that one Event lists.
 _MAX_NODES = 3
 
 
@@ -45,7 +52,7 @@ class _Finding:
 class OutageReports:
     """Sends the Event `NoHolder`, and `AddressHeld` when that outage is over. Events wait for the rate limit.
 
-    :param why_nobody_leads: see `Host.why_nobody_leads`.
+    :param why_nobody_leads: takes the names of an election and a group, and returns why the group has no holder, or "".
     """
 
     def __init__(
@@ -56,6 +63,7 @@ class OutageReports:
         self._why_nobody_leads = why_nobody_leads
         self._outages: dict[IPAddress, _Outage] = {}
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
+        #: The offset from the event loop's clock to the wall clock.
         self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
 
     async def run(self, status: Latest[Snapshot]) -> None:
@@ -85,7 +93,7 @@ class OutageReports:
     def _review(self, address: IPAddress, groups: Mapping[str, _Finding]) -> None:
         vip = self._translator.vip_of(address)
         finding = groups.get(vip.group) if vip is not None else _Finding(reason=self._explain_other(address))
-        if finding is None:  # the candidacy is about to begin
+        if finding is None:  # the core has not started the group's election yet
             return
         reason = finding.reason
         if not reason:
@@ -98,7 +106,8 @@ class OutageReports:
 
     def _explain_other(self, address: IPAddress) -> str:
         """Return why an address that this node cannot hold has no holder, or "" if it may have a holder."""
-        if (remote := self._translator.find_remote_group(address)) is None:
+        remote = self._translator.find_remote_group(address)
+        if remote is None:
             return ""
         if remote.nodes is not None and not remote.nodes:
             return "externalTrafficPolicy is Local, and no node has a ready endpoint"
@@ -119,7 +128,8 @@ class OutageReports:
 
         The holder may send no Event itself, because the outage may have been visible only to this node.
         """
-        if (reported := self._reported.get(address)) is None:
+        reported = self._reported.get(address)
+        if reported is None:
             return
         note = f"{address} is held by node {holder}" if holder else f"{address} is held again"
         sharers = self._translator.sharers(address)

@@ -32,15 +32,19 @@ FIRST_POLL_SECONDS = 2.0
 log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
-#: The kubelet reports its addresses every 10 s; after that they change with the machine's only.
-FIRST_SECONDS = 15.0
-AGAIN_SECONDS = 600.0
+#: The delay before the first check of the Node, and the interval of later checks. The kubelet reports its addresses
+#: every 10 s, and they seldom change after that.
+FIRST_CHECK_SECONDS = 15.0
+CHECK_INTERVAL_SECONDS = 600.0
 
 
 async def follow_subnets(
     read_machine: Callable[[], Machine], on_change: Callable[[Subnets], None], *, task_status: TaskStatus[None]
 ) -> None:
-    """Call `on_change` with the subnets, and again when they change; started after the first call."""
+    """Call `on_change` with this node's subnets, now and after each change.
+
+    The task is started after the first call.
+    """
     limiter = CapacityLimiter(1)
 
     async def read() -> Subnets:
@@ -53,13 +57,14 @@ async def follow_subnets(
     while True:
         await sleep(pause)
         pause = min(1.5 * pause, POLL_SECONDS)
-        if (found := await read()) != known:
+        found = await read()
+        if found != known:
             known = found
             on_change(known)
 
 
 class OwnNode:
-    """Checks this node's Node object from time to time, while the node leads a group.
+    """Checks this node's Node object from time to time, while the node holds a virtual IP.
 
     `problem` names a virtual IP that the Node reports as its own address. It is "" if there is no such address, or if
     the Node may not be read.
@@ -79,9 +84,9 @@ class OwnNode:
         """Check the Node now and then, until cancelled."""
         while True:
             await status.wait_until(lambda snapshot: any(group.is_leading for group in snapshot.groups))
-            await sleep(FIRST_SECONDS)
+            await sleep(FIRST_CHECK_SECONDS)
             await self._check_node(status.value)
-            await sleep(AGAIN_SECONDS)
+            await sleep(CHECK_INTERVAL_SECONDS)
 
     async def _check_node(self, snapshot: Snapshot) -> None:
         self.requests += 1

@@ -1,4 +1,10 @@
-"""Publishes the desired state to the core, and reports the outcome for each object in Kubernetes Events."""
+"""Publishes the desired state to the core, and reports the outcome for each object in Kubernetes Events.
+
+The Kubernetes source tells the `Translator` what each Service or ConfigMap entry asks for (its request), and then calls
+`Publication.touch`. `Publication.run` lets the translator compute the desired state (the virtual IPs and load balancers
+of this node), and passes it to kubevip's core through the `Feed`. `Publication.follow` watches the core's status, and
+sends an Event when this node starts to hold an address or fails to.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +38,10 @@ PAUSE_SECONDS = 0.05
 SLICE = 20
 #: How often the source checks whether everything was listed; a refused list wakes no task.
 POLL_SECONDS = 1.0
-#: How long changes of the held addresses are gathered.
+#: Changes of the held addresses are batched for this long.
 GATHER_SECONDS = 0.2
 
+#: The number of problems that `kubevip status` shows.
 _MAX_LINES = 20
 #: Advice is sent only if it still applies after this time. A cloud provider gives a new Service its address within a
 #: second.
@@ -62,7 +69,7 @@ class Publication:
         complete: Callable[[Translation], Desired] = lambda translation: translation.desired,
     ) -> None:
         self.snapshots = 0
-        """The number of published snapshots."""
+        """How many times a desired state has been published."""
         self._translator = translator
         self._event_writer = event_writer
         self.node = node
@@ -70,8 +77,12 @@ class Publication:
         self._owner = owner
         self._on_assigned = assigned
         self._complete = complete
-        self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
-        self._problems: Mapping[str, Problem] = {}
+        #: The other problems and the translation's problems, as last reported.
+        self._last_problems: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (
+            (),
+            PersistentMap(),
+        )
+        self._problems: Mapping[str, Problem] = {}  # the problems that were logged and sent, by their text
         self._other_problems: tuple[Problem, ...] = ()
         self._published: Desired | None = None
         self._wakeup = Event()
@@ -89,7 +100,7 @@ class Publication:
         return [*old, *lines[:_MAX_LINES], *more]
 
     def touch(self, *, again: bool = False) -> None:
-        """Note a change; `again`: publish even an unchanged result."""
+        """Schedule a new translation. With `again`, publish the result even if it has not changed."""
         if again:
             self._published = None
         self.is_pending = True
@@ -114,12 +125,14 @@ class Publication:
                 await checkpoint()
             translation = self._translator.now
             self.is_pending = False
-            if (desired := self._complete(translation)) != self._published:
+            desired = self._complete(translation)
+            if desired != self._published:
                 self._published = desired
                 self.snapshots += 1
                 feed.publish(desired)
-            if (now := (self._other_problems, translation.problems)) != self._found:
-                self._found = now
+            problems = self._other_problems, translation.problems
+            if problems != self._last_problems:
+                self._last_problems = problems
                 self._report_problems()
             self._on_assigned(translation.assigned)
             await sleep(PAUSE_SECONDS)
@@ -127,13 +140,15 @@ class Publication:
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Send Events about the holders of addresses, and about failures to hold them, until cancelled."""
         seen = Snapshot()
-        held = dict[str, float | None]()
-        failed = dict[str, str]()
+        held = dict[str, float | None]()  # since when each virtual IP is held, as last reported
+        failed = dict[str, str]()  # why each virtual IP has failed, as last reported
         while True:
             snapshot = status.value
-            for problem in () if snapshot.config_problems == seen.config_problems else snapshot.config_problems:
-                if problem not in seen.config_problems:
-                    self.send_event(problem.place.file, "LeftOut", str(problem))
+            if snapshot.config_problems != seen.config_problems:
+                for problem in snapshot.config_problems:
+                    if problem not in seen.config_problems:
+                        self.send_event(problem.place.file, "LeftOut", str(problem))
+
             for name, vip in snapshot.vips_since(seen).items():
                 if vip is None or not vip.is_held:
                     held.pop(name, None)
@@ -160,7 +175,7 @@ class Publication:
 
     def _report_problems(self) -> None:
         """Log each new problem, and send it as an Event."""
-        further, found = self._found
+        further, found = self._last_problems
         problems = (*further, *(problem for some in found.values() for problem in some))
         before = self._problems
         self._problems = {str(problem): problem for problem in problems}
@@ -173,14 +188,19 @@ class Publication:
     def try_to_send(self, key: Hashable, reason: str, note: str, *, when: str, is_warning: bool) -> bool:
         """Send an Event about the object of a request. Return False, without sending, if the rate limit is reached."""
         owner = self._owner(key)
-        if (about := self._about(owner)) is not None and not self._event_writer.has_room(about[0]):
+        about = self._about(owner)
+        if about is not None and not self._event_writer.has_room(about[0]):
             return False
         self.send_event(owner, reason, note, when=when, is_warning=is_warning)
         return True
 
     def send_event(self, owner: str, reason: str, note: str, *, when: str = "", is_warning: bool = True) -> None:
-        """Send an Event about the object that is named `owner`; `when` as in `Notice`."""
-        if (about := self._about(owner)) is not None:
+        """Send an Event about the object that is named `owner`.
+
+        `when` tells repeated Events with the same text apart.
+        """
+        about = self._about(owner)
+        if about is not None:
             note = note.removeprefix(f"{owner}: ")
             value, kind = about
             self._event_writer.send(
@@ -208,13 +228,14 @@ class Advice:
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Send the advice that still holds after a while, until cancelled."""
+        """Send the advice that still applies after `ADVICE_SECONDS`, until cancelled."""
         while True:
             await self._wakeup.wait()
             self._wakeup = Event()
             due = tuple(self._waiting)
             await sleep(ADVICE_SECONDS)
             for key in due:
-                if (request := self._waiting.pop(key, None)) is not None:
+                request = self._waiting.pop(key, None)
+                if request is not None:
                     for reason, note in request.advice:
                         self._send(request.owner, reason, note)

@@ -1,4 +1,9 @@
-"""Reads the Services of one namespace, or of all, and their endpoints."""
+"""Reads the Services of one namespace, or of all, and their endpoints.
+
+The Kubernetes source makes one `Scope` for each configured namespace. Each collection is kept in a `Reflector`, a
+list-and-watch cache. Endpoints are listed only once a Service needs them, because a large cluster has very many. Until
+they arrive, the address request of such a Service (the addresses and ports that it asks for) waits in the scope.
+"""
 
 from __future__ import annotations
 
@@ -52,11 +57,12 @@ class Scope:
             api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, disk_cache, namespace
         )
         kinds = ENDPOINTS_BY.values() if config.endpoints is EndpointsFrom.AUTO else [ENDPOINTS_BY[config.endpoints]]
+        #: The reflectors of endpoints that may still be chosen, each with the name of its kind.
         self._kinds: dict[Reflector[EndpointList], str] = {
             make_cached_reflector(api, resource, kept, rng, disk_cache, namespace): resource.kind
             for resource, kept in kinds
         }
-        self._runs: dict[Reflector[EndpointList], CancelScope] = {}
+        self._runs: dict[Reflector[EndpointList], CancelScope] = {}  # cancels each of these reflectors
         self._disk_cache = disk_cache
         self.needs_endpoints = Latest(False)
         """Whether any Service has ever depended on endpoints; until then they are not listed."""
@@ -113,6 +119,7 @@ class Scope:
     def _on_endpoints(
         self, reflector: Reflector[EndpointList], on_changes: OnEndpoints, changes: Sequence[Change[EndpointList]]
     ) -> None:
+        """Pass changes on. The first kind of endpoints that delivers is chosen, and the other kind is stopped."""
         if reflector not in self._kinds:
             return
         for other in self._kinds.keys() - {reflector}:
@@ -127,10 +134,12 @@ class Scope:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for each collection that may not be read."""
         unseen = "changes of them are not seen"
-        if why := self.services.refusal.value:
+        why = self.services.refusal.value
+        if why:
             yield self._problem(SERVICES.kind, unseen if self.services.synced.value else "they get no addresses", why)
-        # Where no Service waits for them, they would only demote routes.
-        if (why := self.endpoints_refusal) and (self.has_endpoints.value or self.waiting):
+        # If no Service waits for endpoints, they only affect the preference of BGP routes, so a refusal is no problem.
+        why = self.endpoints_refusal
+        if why and (self.has_endpoints.value or self.waiting):
             outcome = unseen if self.has_endpoints.value else "Services that depend on them are left out"
             yield self._problem(next(iter(self._kinds.values())), outcome, why)
 

@@ -1,7 +1,11 @@
-"""The source for `mode: services`: watches Services of type LoadBalancer and their endpoints.
+"""The Kubernetes source in `mode: services`: turns Services of type LoadBalancer into virtual IPs.
 
-This module connects the parts: `Scope` reads the objects, `Translator` computes the desired state, `Publication` hands
-it to the core, and `StatusWriter` writes the addresses back into the Services.
+A source is a plugin that tells kubevip's core the desired state: the virtual IPs and load balancers of this node. This
+module only connects the components. `Scope` watches the Services and their endpoints. Each Service becomes an address
+request, from which `Translator` computes the desired state. `Publication` hands that state to the core through the
+`Feed`, and `StatusWriter` writes the addresses back into the Services.
+
+The other components follow the Node object, BGP settings, firewall rules, and the Leases of a previous installation.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ SETTLE_SECONDS = 3.0
 
 
 class ServicesSource:
-    """Follows Services, and the endpoints that their requests depend on."""
+    """Watches Services and their endpoints, and keeps the desired state up to date."""
 
     def __init__(
         self,
@@ -64,8 +68,9 @@ class ServicesSource:
         """Make the source; it sends no request before `run`.
 
         :param disk_cache: saves the known objects beyond the end of the process.
-        :param machine: reads the interfaces of this node; None: its subnets are not known.
-        :param why_nobody_leads: see `Host.why_nobody_leads`.
+        :param machine: reads the interfaces of this node. Without it, the node's subnets are unknown.
+        :param why_nobody_leads: takes the names of an election and a group of virtual IPs, and returns why the group
+            has no holder, or "".
         """
         self._api = api
         self._config = config
@@ -88,18 +93,20 @@ class ServicesSource:
         self._scopes = [Scope(api, config, namespace, rng, disk_cache) for namespace in config.namespaces or (None,)]
         self._endpoint_index = EndpointIndex()
         settings = make_settings(config, node)
-        self._former: FormerLeases | None = None
+        self._former_leases: FormerLeases | None = None
         if config.former_lease is not None:
-            self._former = FormerLeases(
+            self._former_leases = FormerLeases(
                 api,
                 config.former_lease,
                 with_local=config.former_local_leases,
                 rng=rng,
                 disk_cache=disk_cache,
-                on_taken=self._on_taken,
+                on_taken=self._reconsider,
                 only_waits=config.pools is not None and config.pools.metallb is not None,
             )
-        self._translator = Translator(settings) if self._former is None else Translator(settings, self._former.may_hold)
+        self._translator = (
+            Translator(settings) if self._former_leases is None else Translator(settings, self._former_leases.may_hold)
+        )
         self._translator.set_held_elsewhere(frozenset(self._rules.shared))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
@@ -150,10 +157,12 @@ class ServicesSource:
             if self._machine is not None:
                 await tg.start(follow_subnets, self._machine, self._on_subnets)
             reflectors = [it for scope in self._scopes for it in scope.reflectors]
-            if self._former is not None:
-                reflectors += self._former.reflectors
+            if self._former_leases is not None:
+                reflectors += self._former_leases.reflectors
                 tg.start_soon(
-                    self._former.run, partial(self._election_is_open, feed.status), self._drain.wait_until_allowed
+                    self._former_leases.run,
+                    partial(self._wait_for_election, feed.status),
+                    self._drain.wait_until_allowed,
                 )
             reflectors += self._bgp.reflectors
             tg.start_soon(self._bgp.run, self._on_bgp_settings)
@@ -164,6 +173,7 @@ class ServicesSource:
                 tg.start_soon(self._follow_shared_group, self._config.share, feed.status)
             if self._disk_cache is not None:
                 tg.start_soon(self._disk_cache.run, reflectors)
+
             for scope in self._scopes:
                 tg.start_soon(scope.services.run, partial(self._on_services, scope))
                 tg.start_soon(scope.follow_endpoints, self._on_endpoints)
@@ -189,8 +199,10 @@ class ServicesSource:
         reflectors = [reflector for scope in self._scopes for reflector in scope.reflectors]
         reflectors += self._bgp.reflectors
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
-        old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
-        former = self._former.problem if self._former is not None else ""
+        stale = (
+            next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
+        )
+        former = self._former_leases.problem if self._former_leases is not None else ""
         own = (
             self._own_node.problem,
             self._drain.problem,
@@ -198,7 +210,10 @@ class ServicesSource:
             *self._bgp.problems,
             *self._writer.retries.problems,
         )
-        reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
+        reflectors += [
+            *self._drain.reflectors,
+            *(self._former_leases.reflectors if self._former_leases is not None else ()),
+        ]
         drain_reason = self._drain.reason.value
         return {
             "mode": self._config.mode.value,
@@ -206,10 +221,10 @@ class ServicesSource:
             "snapshots": self._publication.snapshots,
             "requests": sum(it.requests for it in reflectors) + self._writer.client.requests + self._own_node.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
-            "problems": [*filter(None, own), *self._publication.problems(old)],
+            "problems": [*filter(None, own), *self._publication.problems(stale)],
             "api": api,
             "unready": "" if self._publication.snapshots else api or "has not read the Services yet",
-            "waits_for_kube_vip": self._former is not None and self._former.may_be_kube_vips,
+            "waits_for_kube_vip": self._former_leases is not None and self._former_leases.may_be_kube_vips,
             "drained": drain_reason.value,
             "events_dropped": self._event_writer.dropped,
         }
@@ -222,6 +237,7 @@ class ServicesSource:
             yield from scope.services.objects
 
     def _about(self, owner: str) -> tuple[JsonObject, str] | None:
+        """Return the object and the kind for an Event about `owner`, such as "Service shop/web", if it exists."""
         namespace, _, name = owner.removeprefix(OWNER).partition("/")
         service = self._service((namespace, name)) if owner.startswith(OWNER) else None
         return (service, SERVICES.kind) if service is not None else None
@@ -230,11 +246,12 @@ class ServicesSource:
         """Return whether every readable collection has been listed once, and some Services could be listed."""
         if (self._bgp.needs_own_node and not self._drain.is_read) or not self._bgp.is_read:
             return False
-        if not self._drain.is_known or (self._former is not None and not self._former.is_known):
+        if not self._drain.is_known or (self._former_leases is not None and not self._former_leases.is_known):
             return False
         return all(it.is_ready for it in self._scopes) and any(it.services.synced.value for it in self._scopes)
 
     def _is_pending(self, service: Key) -> bool:
+        """Return whether the latest version of a Service may not have been translated yet."""
         return self._publication.is_pending or any(service in scope.waiting for scope in self._scopes)
 
     def _on_services(self, scope: Scope, changes: Sequence[Change[JsonObject]]) -> None:
@@ -255,6 +272,7 @@ class ServicesSource:
             self._report_refusals()
 
     def _apply_request(self, scope: Scope, key: Key, request: AddressRequest | None) -> bool:
+        """Pass a Service's request and endpoints on, or None to remove it. Return whether the request has changed."""
         scope.waiting.pop(key, None)
         self._firewall.set_request(key, request)
         has_changed = self._translator.set_request(key, request)
@@ -286,7 +304,7 @@ class ServicesSource:
         await scope.has_endpoints.wait_until(bool)
         self._report_refusals()  # the other kind of endpoints may have been refused
         if self._translator.uses_bgp:
-            self._on_taken(None)  # Services that still have no endpoints are demoted now
+            self._reconsider(None)  # lower the preference of routes whose Services have no endpoints
         while scope.waiting:
             for key, request in list(islice(scope.waiting.items(), SLICE)):
                 self._apply_request(scope, key, request)
@@ -308,7 +326,7 @@ class ServicesSource:
                 for request in islice(scope.waiting.values(), EVENT_BURST):
                     self._publication.send_event(request.owner, "LeftOut", f"its endpoints cannot be read: {why}")
 
-    async def _election_is_open(self, status: Latest[Snapshot]) -> None:
+    async def _wait_for_election(self, status: Latest[Snapshot]) -> None:
         """Return when this node takes part in the election that holds the addresses; at once if none is named."""
         election = self._config.election
         if election is not None:
@@ -317,7 +335,8 @@ class ServicesSource:
             )
             await sleep(SETTLE_SECONDS)
 
-    def _on_taken(self, address: IPAddress | None) -> None:
+    def _reconsider(self, address: IPAddress | None) -> None:
+        """Decide again whether this node may hold `address`. None means every address."""
         self._translator.reconsider(address)
         self._publication.touch()
 

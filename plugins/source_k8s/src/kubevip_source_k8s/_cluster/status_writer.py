@@ -1,4 +1,11 @@
-"""Writes the addresses of Services into their status."""
+"""Writes the addresses of Kubernetes Services into their status, where users and kube-proxy read them.
+
+The Kubernetes source tells `StatusWriter` which addresses are assigned to each Service. The writer follows the status
+of kubevip's core (a `Snapshot`) to learn which of them this node holds, because only the holder writes.
+
+A group is a set of virtual IPs with one holder, which leads the group. The source's group has the addresses of all
+Services that need no group of their own. With `spread`, it is split into subgroups that different nodes may hold.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +55,7 @@ REQUEST_SECONDS = 5.0
 #: Changes are batched for this long before they are written.
 GATHER_SECONDS = 0.2
 FIRST_PAUSE_SECONDS = 1.0
-LONGEST_PAUSE_SECONDS = 60.0
+MAX_PAUSE_SECONDS = 60.0
 #: If every node holds an address, each node waits a random extra time up to this limit. Most nodes then find the status
 #: already written.
 SPREAD_SECONDS = 1.0
@@ -68,14 +75,14 @@ class _Role(enum.Enum):
 
 
 class _GroupWatch:
-    """Follows the role of this node in the source's group.
+    """Tracks whether this node leads the source's group, which decides who clears obsolete statuses.
 
-    :param on_duty: called when this node becomes responsible for clearing statuses.
+    :param on_responsible: called when this node becomes responsible for clearing statuses.
     """
 
-    def __init__(self, name: str, on_duty: Callable[[], None]) -> None:
+    def __init__(self, name: str, on_responsible: Callable[[], None]) -> None:
         self._name = name
-        self._on_duty = on_duty
+        self._on_responsible = on_responsible
         self.role: _Role = _Role.FOLLOWS
         self.alone_from = math.inf
         """When the role becomes ALONE, unless the group appears before."""
@@ -84,7 +91,7 @@ class _GroupWatch:
         """Update the role."""
         role = self._role_in(snapshot)
         if role is not self.role and role is not _Role.FOLLOWS:
-            self._on_duty()
+            self._on_responsible()
         self.role = role
 
     def _role_in(self, snapshot: Snapshot) -> _Role:
@@ -157,8 +164,8 @@ class StatusClient:
     """Sends the requests that change the status of a Service. Each method may raise `ApiError`.
 
     :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
-    :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
-    :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
+    :param source: marks the statuses that this source wrote. It is the same on all nodes, and unique in the cluster.
+    :param may_patch: whether RBAC allows patches. If not, the client applies each patch itself and sends an update.
     """
 
     def __init__(self, api: Api, *, ip_mode: str, source: str, may_patch: bool) -> None:
@@ -236,7 +243,7 @@ class StatusWriter:
     :param group: the group that holds the addresses, except those of externalTrafficPolicy Local. Where it is split,
         its first subgroup is used.
     :param is_pending: returns whether a Service's current request may still be missing from the assignments.
-    :param holder: this node's name, for the Services whose address it holds alone; "": no Service names its holder.
+    :param holder: the node name to write into the Services whose address this node holds alone, or "" to write none.
     :param is_held_elsewhere: returns whether something else holds an address. Any node writes its status then.
     """
 
@@ -262,9 +269,9 @@ class StatusWriter:
         self._rng = rng
         self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._local = _LocalAddresses(on_change=lambda address: self.touch(sharers(address)))
-        self._group = _GroupWatch(group, on_duty=lambda: self.touch(services()))
-        self._cleared: set[Key] = set()
-        self._dirty: dict[Key, None] = {}
+        self._group = _GroupWatch(group, on_responsible=lambda: self.touch(services()))
+        self._cleared: set[Key] = set()  # the Services whose status this node has already cleared
+        self._dirty: dict[Key, None] = {}  # the Services to check, as an ordered set
         self._wakeup = Event()
         self.problem = ""
         """Why no status can be written at present; "" if writing works."""
@@ -303,7 +310,7 @@ class StatusWriter:
             await self._write_changes()
 
     async def _write_changes(self) -> None:
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await self._wakeup.wait()
             spread_seconds = SPREAD_SECONDS * self._rng.random() if self._local.shared_groups else 0.0
@@ -347,6 +354,7 @@ class StatusWriter:
         self.touch((key,))  # the Service may have changed meanwhile
 
     async def _reconcile_service(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
+        """Write or clear the status of one Service, if this node is responsible for that."""
         shown = ingress_addresses(service)
         allocated = allocated_addresses(service).split(",")
         due_at = self._local.in_use

@@ -1,1 +1,1 @@
-"""The agent `k8s-group`, by which the nodes of a cluster elect among themselves."""
+"""The agent `k8s-group`: a background task that tells the raft election which nodes the Kubernetes cluster has."""

@@ -1,7 +1,11 @@
-"""The agent `k8s-group`: connects this node's election with the API server, which decides who belongs to the cluster.
+"""The agent `k8s-group`: a background task that connects this node's raft election with the Kubernetes API server.
 
-The agent tells the election where the other nodes are and which key they share. It records the election's voters on
-the Secret, and starts the next epoch when the quorum is lost for good. `quorum.epoch` has the rules.
+The agent and the election talk through files. The agent writes the group file, which says where the other nodes are and
+which key they share. The election writes a report of its voters and its leader, which the code calls `member`.
+
+The agent records the voters on a Secret. If the quorum is lost for good, for example because Nodes were deleted, one
+agent starts the next epoch: a new raft cluster that replaces the old one. Before that, each remaining voter suspends
+(closes) its election and says so on the Secret. `quorum.epoch` has the rules, and `_synchronize` runs one round.
 """
 
 from __future__ import annotations
@@ -70,7 +74,7 @@ GOODBYE_SECONDS = 2.0
 class GroupAgent:
     """Keeps the group file of `node` up to date, and this node's part of the epoch record on the Secret.
 
-    :param incarnation: the incarnation of this process. It tells the election that the group file is up to date.
+    :param incarnation: the number of this start of kubevip. It tells the election that this process wrote the file.
     """
 
     def __init__(self, api: Api, config: K8sGroupConfig, *, node: str, rng: Random, incarnation: int = 0) -> None:
@@ -87,7 +91,7 @@ class GroupAgent:
         self._problem = ""
 
     async def run(self, report: Callable[[Health], None]) -> None:
-        """Keep file and record up to date, until cancelled."""
+        """Keep the group file and the record up to date until cancelled, and pass the agent's health to `report`."""
         await self._files.load()
         async with create_task_group() as tg:
             tg.start_soon(self._nodes.run)
@@ -126,7 +130,7 @@ class GroupAgent:
                     await sleep(MEMBER_SECONDS * self._rng.random() / 2)
 
     async def _try_to_record_stop(self) -> bool:
-        """Return False if another node has changed the record first."""
+        """Make one attempt to record the stop. Return False if another node has changed the record first."""
         secret = await self._secret.read()
         record = record_of(secret)
         member = await self._read_member(secret)
@@ -180,7 +184,7 @@ class GroupAgent:
         is_suspended = decision.is_suspended and is_writable
         own_fields = {"suspended": is_suspended, "incarnation": self._incarnation}
         await self._files.save({**node_fields, **epoch_fields, **own_fields}, founding.key)
-        self._report_silence(secret, record, member, nodes)
+        self._report_unresponsive(secret, record, member, nodes)
         if summarize(nodes).is_gone(self._node) or (is_leaderless and self._node in record.voters):
             return URGENT_SECONDS
         if is_leaderless:
@@ -224,12 +228,13 @@ class GroupAgent:
             self._events.send(Notice(about=secret, kind="Secret", reason="EpochStarted", note=note))
         return True
 
-    def _report_silence(
+    def _report_unresponsive(
         self, secret: JsonObject, record: EpochRecord, member: MemberReport | None, nodes: Sequence[NodeInfo]
     ) -> None:
-        silent = self._rules.list_silent(record, member, summarize(nodes), current_time()) if member else []
-        self._set_problem(describe_silence(silent, record, self._config.secret) if silent else "")
-        if silent:
+        """Warn if unresponsive voters prevent both a quorum and the next epoch."""
+        unresponsive = self._rules.list_silent(record, member, summarize(nodes), current_time()) if member else []
+        self._set_problem(describe_silence(unresponsive, record, self._config.secret) if unresponsive else "")
+        if unresponsive:
             when = f"{record.epoch} {record.index}"
             self._events.send(Notice(about=secret, kind="Secret", reason="NoQuorum", note=self._problem, when=when))
 

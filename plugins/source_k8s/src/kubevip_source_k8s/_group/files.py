@@ -1,4 +1,9 @@
-"""The files of the agent `k8s-group` in the state directory, which let a node start without the API server."""
+"""The files of the agent `k8s-group` in the state directory, which let a node start without the API server.
+
+The agent is a background task that tells the raft election which nodes the Kubernetes cluster has. It writes the group
+file (the nodes and the recorded voters), the key that the nodes share, and a copy of the Secret that the key came from.
+The election writes a report (`.member`), and holds a lock (`.lock`) while it runs.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,7 @@ class GroupFiles:
 
     @property
     def is_of_earlier_release(self) -> bool:
-        """Whether the group file was last written by a release that keeps no record of the epoch."""
+        """Whether the group file was last written by a release that does not record the voters on the Secret."""
         return bool(self.fields) and "epoch" not in self.fields
 
     async def load(self) -> None:
@@ -85,7 +90,7 @@ class GroupFiles:
         """Write both files, in the order that the election needs.
 
         The first key is written before the file that names it. A later key is written last: the election starts again
-        when it sees the key, and has to find the new founder in the file.
+        when it sees the key, and has to find in the file which node bootstraps the new cluster.
         """
         files = [(self._key_path, key.encode()), (self._path, format_group_file(fields))]
         if self._key_path.exists():

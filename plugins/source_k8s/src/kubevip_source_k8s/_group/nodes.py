@@ -1,4 +1,8 @@
-"""Provides the list of the cluster's Nodes to the agent `k8s-group`."""
+"""Provides the list of the cluster's Nodes to the agent `k8s-group`.
+
+That agent is a background task that tells the raft election which nodes exist, and where they are. It usually takes the
+Nodes from a watch. Before it treats a Node as deleted, it calls `fetch` for a list that cannot be out of date.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ PAGE_OBJECTS = 100
 
 #: Without permission to watch Nodes, they are listed at growing intervals.
 FIRST_PAUSE_SECONDS = 15.0
-LONGEST_PAUSE_SECONDS = 3600.0
+MAX_PAUSE_SECONDS = 3600.0
 
 
 class NodeList:
@@ -33,9 +37,9 @@ class NodeList:
         self._rng = rng
         self._on_change = on_change
         self._watch = Reflector(api, NODES, keep=read_node, rng=rng)
-        self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-        self._listed: list[NodeInfo] = []
-        self._list_at = current_time()
+        self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        self._listed: list[NodeInfo] = []  # the last list, which is used while there is no watch
+        self._list_at = current_time()  # when the next list is due
 
     async def run(self) -> None:
         """Watch until cancelled."""

@@ -1,4 +1,7 @@
-"""Reads and writes the Secret that the nodes need to elect among themselves.
+"""Reads and writes the Kubernetes Secret from which the nodes form their raft cluster.
+
+The Secret has the key that the nodes share, and the name of the founder: the node that bootstraps the raft cluster. An
+annotation records the current voters and the epoch, which counts the recoveries from a lost quorum.
 
 The manifest creates the Secret empty. The first node that finds it empty writes a key into it; the API server lets only
 one such write succeed. An administrator replaces the key by emptying the Secret. If a tool replaces the Secret with the
@@ -87,6 +90,7 @@ class GroupSecret:
         )
 
     async def _fill(self, secret: JsonObject, patch: JsonObject) -> JsonObject:
+        """Apply a patch that writes the key or its annotation. A Secret that already has a key is usable without it."""
         try:
             return await self._patch(patch)
         except Forbidden:

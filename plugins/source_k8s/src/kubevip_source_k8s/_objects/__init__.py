@@ -1,1 +1,1 @@
-"""Turns Services and ConfigMaps into addresses and listeners; no input or output."""
+"""Turns Services and ConfigMaps into virtual IPs and load balancers. No I/O."""

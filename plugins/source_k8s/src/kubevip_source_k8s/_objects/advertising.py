@@ -1,6 +1,11 @@
-"""Uses the advertisements of named pools to decide whether and how this node announces an address. No I/O.
+"""Decides from an address pool's advertisements whether and how this node announces a Service's address. No I/O.
 
-All nodes must put an address into the same group, so the choice of the group never depends on the node.
+As in MetalLB, an advertisement selects Services and nodes, and announces either on the local segment (ARP and NDP) or
+by BGP. `Advertising.choose` combines the advertisements into an `Announcement`. Its `apply` then sets the virtual IP's
+announcers: the plugins that make the network send the address's traffic to this node.
+
+All nodes must put an address into the same group (a set of addresses that fail over together), so the choice of the
+group never depends on the node.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import AddressRequest
 
 ARP = "arp"
-#: The name of the announcer that the source brings along.
+#: The name of the BGP announcer, which the source configures itself.
 BGP = "bgp"
 #: The election and the group of the addresses that only BGP announces: every node holds them.
 ANYCAST = "services-anycast"
@@ -54,7 +59,7 @@ class Announcement:
         return bool(self.routes) and not self.is_on_segment
 
     @property
-    def is_silent(self) -> bool:
+    def is_unannounced(self) -> bool:
         """Whether no advertisement covers the address. The address still has a holder, which writes the status."""
         return self.is_here and not self.is_on_segment and not self.routes
 
@@ -63,7 +68,7 @@ class Announcement:
 
         :param is_alone: the address has a group of its own, so it cannot be a part of an aggregate.
         """
-        if self.is_silent:
+        if self.is_unannounced:
             return evolve(vip, announcers=())
         if self.is_anycast:
             vip = evolve(vip, announcers=("address",), interface="lo")
@@ -82,7 +87,7 @@ class Announcement:
 
 
 def as_last_choice(vip: VirtualIP) -> VirtualIP:
-    """Return the virtual IP with demoted routes."""
+    """Return the virtual IP with BGP routes that peers use only if they have no other route."""
     own = vip.options.get(BGP)
     data = {**(own.data if isinstance(own, Section) else {}), "lastChoice": True}
     return evolve(vip, options={**vip.options, BGP: Section(provider=BGP, data=data)})
@@ -93,7 +98,8 @@ def _options_of(route: Route, address: IPAddress, *, is_alone: bool) -> dict[str
     if route.local_preference:
         options["localPreference"] = route.local_preference
     if not is_alone:
-        options["aggregationLength"] = route.lengths[address.version == 6]
+        ipv4_length, ipv6_length = route.lengths
+        options["aggregationLength"] = ipv6_length if address.version == 6 else ipv4_length
     return options
 
 
@@ -103,18 +109,18 @@ def _score(advertisements: Sequence[Advertisement], labels: Mapping[str, str]) -
     return sum(weight for weight, nodes in preferred if nodes.match(labels))
 
 
-_USUAL = Announcement()
-_SILENT = Announcement(is_on_segment=False)
+_DEFAULT = Announcement()
+_UNANNOUNCED = Announcement(is_on_segment=False)
 
 
 @frozen(kw_only=True)
 class Advertising:
-    """The `pools` of the cluster, as a node with these `labels` sees them; `nodes` are the labels of all nodes."""
+    """The address `pools`, as they apply to the node with these `labels`. `nodes` has the labels of all nodes."""
 
     pools: Pools = field(factory=Pools)
     labels: Mapping[str, str] = field(factory=dict[str, str])
     nodes: tuple[Mapping[str, str], ...] = ()
-    _best: dict[tuple[Advertisement, ...], int] = field(
+    _best: dict[tuple[Advertisement, ...], int] = field(  # a cache for `_best_score`
         factory=dict[tuple["Advertisement", ...], int], init=False, eq=False, repr=False
     )
 
@@ -125,7 +131,7 @@ class Advertising:
 
     @property
     def instances(self) -> tuple[Instance, ...]:
-        """The election of `groups`."""
+        """The definition of the election `anycast`, in which every node wins. Empty without BGP peers."""
         election = Instance(kind=Kind.ELECTION, name=ANYCAST, section=Section(provider="anycast"), is_private=True)
         return (election,) if self.peers else ()
 
@@ -137,9 +143,10 @@ class Advertising:
     def choose(self, address: IPAddress, requests: Sequence[AddressRequest]) -> Announcement:
         """Return how this node announces an address that these requests share."""
         if any(str(address) in it.of_nodes for it in requests):
-            return _SILENT
-        if (pool := self.pools.named_pool_with(address)) is None:
-            return _USUAL
+            return _UNANNOUNCED
+        pool = self.pools.named_pool_with(address)
+        if pool is None:
+            return _DEFAULT
         covering = [it for it in pool.advertisements if any(it.services.match(each.labels) for each in requests)]
         on_segment = tuple(it for it in covering if it.route is None)
         routes = self._routes(covering)

@@ -1,4 +1,9 @@
-"""Converts the cached objects of a cluster to and from JSON lines, the format of the disk cache. No I/O."""
+"""Converts the cached objects of a cluster to and from JSON lines, the format of the disk cache. No I/O.
+
+The disk cache lets kubevip start while the Kubernetes API server is unreachable. The first line is a header. Each
+collection then has one line with its API path and version, followed by one line for each object. An object has only the
+fields that kubevip reads (its kept form).
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ def lines_of(cluster: str, copies: Iterable[Copy]) -> Iterator[str]:
     for copy in copies:
         yield json.dumps({"path": copy.path, "version": copy.version})
         for key, kept in copy.objects.items():
-            yield json.dumps([key, _plain(kept)], separators=(",", ":"))
+            yield json.dumps([key, _encode(kept)], separators=(",", ":"))
 
 
 def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
@@ -43,28 +48,28 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
 
     :raises ValueError: when the lines are not in the format of `lines_of`.
     """
-    head = dict[str, Any]()
+    header = dict[str, Any]()
     copies = list[Copy]()
     objects = dict[Key, Any]()
     for line in lines:
         value: Any = json.loads(line)
         match value:
-            case {"format": int(version)} if not head and version == FORMAT:
-                head = value
-            case {"path": str(path), "version": str(version)} if head:
+            case {"format": int(version)} if not header and version == FORMAT:
+                header = value
+            case {"path": str(path), "version": str(version)} if header:
                 objects = dict[Key, Any]()
                 copies.append(Copy(path=path, version=version, objects=objects))
             case [[str(namespace), str(name)], kept] if copies:
-                objects[namespace, name] = _kept(kept)
+                objects[namespace, name] = _decode(kept)
             case _:
                 raise ValueError(f"unexpected line: {line[:80]!r}")
-    if not head:
+    if not header:
         raise ValueError("it is empty")
-    return str(head.get("cluster", "")), tuple(copies)
+    return str(header.get("cluster", "")), tuple(copies)
 
 
-def _plain(kept: Any) -> Any:
-    """Return the kept fields of an object, for JSON: Services are kept as JSON, endpoints are not."""
+def _encode(kept: Any) -> Any:
+    """Return a cached object as JSON data. Only a list of endpoints needs converting."""
     if not isinstance(kept, EndpointList):
         return kept
     return {
@@ -73,7 +78,8 @@ def _plain(kept: Any) -> Any:
     }
 
 
-def _kept(plain: Any) -> Any:
+def _decode(plain: Any) -> Any:
+    """Reverse `_encode`."""
     if not isinstance(plain, dict):
         raise ValueError("expected an object")
     if "endpoints" not in plain:

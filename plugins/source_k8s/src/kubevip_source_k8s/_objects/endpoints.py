@@ -37,7 +37,7 @@ class ServicePort:
 
 @frozen(kw_only=True)
 class Endpoint:
-    """One address that may serve, and at which ports (name, protocol, number).
+    """One address of a Pod behind a Service. Each of its `ports` is a name, a protocol and a number.
 
     `is_serving`: the endpoint answers. `is_ready`: it wants new connections, which a terminating endpoint does not.
     """
@@ -56,7 +56,7 @@ def endpoints_of_slice(value: JsonObject) -> tuple[Endpoint, ...]:
     for item in objects(value, "endpoints"):
         conditions = inner(item, "conditions")
         node = intern(text(item, "nodeName"))
-        # discovery/v1: ready absent means unknown, to be taken for true; serving defaults to ready
+        # discovery/v1: a missing `ready` means true, and `serving` defaults to `ready`.
         is_ready = conditions.get("ready") is not False
         serving = conditions.get("serving")
         is_serving = is_ready if serving is None else serving is True
@@ -64,7 +64,7 @@ def endpoints_of_slice(value: JsonObject) -> tuple[Endpoint, ...]:
             Endpoint(address=address, node=node, is_ready=is_ready, is_serving=is_serving, ports=ports)
             for address in texts(item, "addresses")
         )
-    return _ordered(found)
+    return _merge_and_sort(found)
 
 
 def endpoints_of_endpoints(value: JsonObject) -> tuple[Endpoint, ...]:
@@ -83,15 +83,15 @@ def endpoints_of_endpoints(value: JsonObject) -> tuple[Endpoint, ...]:
                 )
                 for item in objects(subset, field)
             )
-    return _ordered(found)
+    return _merge_and_sort(found)
 
 
 def all_of(parts: Sequence[tuple[Endpoint, ...]]) -> tuple[Endpoint, ...]:
     """Return the endpoints that several objects list for one Service, in order of their addresses, each once."""
-    return parts[0] if len(parts) == 1 else _ordered(endpoint for part in parts for endpoint in part)
+    return parts[0] if len(parts) == 1 else _merge_and_sort(endpoint for part in parts for endpoint in part)
 
 
-def _joined(one: Endpoint, other: Endpoint) -> Endpoint:
+def _merge(one: Endpoint, other: Endpoint) -> Endpoint:
     """Merge two entries for one address. An endpoint may be in two slices while it moves, or with different ports."""
     return Endpoint(
         address=one.address,
@@ -108,17 +108,18 @@ def _ports(listed: Iterable[JsonObject]) -> Iterator[tuple[str, str, int]]:
             yield text(port, "name"), text(port, "protocol") or "TCP", value
 
 
-def _ordered(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+def _merge_and_sort(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    """Return the endpoints with one entry for each usable address, sorted by address."""
     found: dict[str, Endpoint] = {}
     for endpoint in endpoints:
         known = found.get(endpoint.address)
-        found[endpoint.address] = endpoint if known is None else _joined(known, endpoint)
-    kept = [(rank, endpoint) for address, endpoint in found.items() if (rank := _rank_of(address)) is not None]
+        found[endpoint.address] = endpoint if known is None else _merge(known, endpoint)
+    kept = [(key, endpoint) for address, endpoint in found.items() if (key := _sort_key(address)) is not None]
     return tuple(endpoint for _, endpoint in sorted(kept, key=lambda pair: pair[0]))
 
 
 @lru_cache(maxsize=4096)  # a change of one slice sorts the endpoints of all slices of its Service
-def _rank_of(address: str) -> tuple[int, int] | None:
+def _sort_key(address: str) -> tuple[int, int] | None:
     """Return the sort key of an address; None if no backend can have it."""
     try:
         parsed = ip_address(address)
@@ -140,34 +141,37 @@ def active(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
 def backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[tuple[Backend, ...], str]:
     """Return the backends of one port, and the problem if no endpoint has that port.
 
-    :param version: of the virtual IP; addresses of the other family serve where there are none of this one.
+    :param version: the IP version of the virtual IP. Endpoints of the other version are used only if none has this one.
     """
-    taking = active(endpoints)
-    matched = [(it, _matching(it.ports, port)) for it in taking]
+    accepting = active(endpoints)
+    matched = [(it, _matching(it.ports, port)) for it in accepting]
     found = [(it, value) for it, value in matched if value is not None]
-    if taking and not found:
+    if accepting and not found:
         offered = ", ".join(
-            sorted({f"{name or '(no name)'} {value}/{protocol}" for it in taking for name, protocol, value in it.ports})
+            sorted(
+                {f"{name or '(no name)'} {value}/{protocol}" for it in accepting for name, protocol, value in it.ports}
+            )
         )
         wanted = f"{port.name} " if port.name else ""
         return (), f"no endpoint has port {wanted}{port.number}/{port.protocol}; they have {offered or 'none'}"
-    same = [pair for pair in found if (":" in pair[0].address) == (version == 6)]
+    same = [(it, value) for it, value in found if (":" in it.address) == (version == 6)]
     return tuple(Backend(address=it.address, port=value) for it, value in same or found), ""
 
 
-def resting_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[Backend, ...]:
+def draining_backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[Backend, ...]:
     """Return the backends of one port that get no new connections but keep their open connections.
 
     These are the endpoints that are still listed but not ready. kube-proxy keeps their connections too.
     """
     some_are_ready = any(it.is_ready for it in endpoints)
-    resting = [it for it in endpoints if not (it.is_ready if some_are_ready else it.is_serving)]
-    same = [it for it in resting if (":" in it.address) == (version == 6)]
-    matched = [(it.address, _matching(it.ports, port)) for it in same or resting]
+    draining = [it for it in endpoints if not (it.is_ready if some_are_ready else it.is_serving)]
+    same = [it for it in draining if (":" in it.address) == (version == 6)]
+    matched = [(it.address, _matching(it.ports, port)) for it in same or draining]
     return tuple(Backend(address=address, port=value, weight=0) for address, value in matched if value is not None)
 
 
 def _matching(ports: Sequence[tuple[str, str, int]], wanted: ServicePort) -> int | None:
+    """Return the target port that corresponds to a Service's port, by the rules at the top of this module."""
     of_protocol = [(name, value) for name, protocol, value in ports if protocol == wanted.protocol]
     if wanted.name is not None:
         return next((value for name, value in of_protocol if name == wanted.name), None)

@@ -1,7 +1,9 @@
-"""Reads the entries that kube-vip's cloud provider writes into a ConfigMap, under the key `plndr-services`.
+"""Reads the entries that kube-vip's cloud provider writes into a ConfigMap, under the key `plndr-services`. No I/O.
 
-No I/O. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`;
-unknown keys are ignored. Text that is no such list is refused as a whole; an invalid entry is refused alone.
+`{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`
+
+Each entry becomes an `AddressRequest`: an address, and a port that leads to a Service. Unknown keys are ignored. If the
+text is not such a list, the whole ConfigMap is refused. If one entry is invalid, only that entry is refused.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ _NO_UDP = (
     "`mode: services`, where kube-proxy balances"
 )
 
-#: An object of the API holds 1.5 MiB; this many entries of the usual length fill half of it.
+#: A Kubernetes object holds at most 1.5 MiB. This many entries of the usual length fill half of that.
 MAX_ENTRIES = 5000
 
 
@@ -64,24 +66,28 @@ def read_entries(config_map: JsonObject, permitted: Sequence[Network] = (), *, w
     listed: dict[tuple[object, ...], AddressRequest] = {}
     problems: list[Problem] = []
     refused: set[str] = set()
-    for index, entry in enumerate(_listed(written, places)):
+    for index, entry in enumerate(_parse_entries(written, places)):
+        key = _key(entry)
         try:
             request = _read_request(entry, namespace, owner, index, permitted)
             if request.ports[0].protocol == "UDP" and not with_udp:
-                raise ValueError(f"{request.service[1]}: {_NO_UDP}")
+                _, service_name = request.service
+                raise ValueError(f"{service_name}: {_NO_UDP}")
         except ValueError as error:
             problems.append(places.problem(str(error), "data", SERVICES_KEY, "services", index))
-            if key := _key(entry):
+            if key:
                 refused.add(key)
             continue
-        if why := _repetition(key := _key(entry), request, requests, listed):
+        why = _find_duplicate(key, request, requests, listed)
+        if why:
             problems.append(request.places.problem(why))
             continue
-        requests[key] = listed[_listener(request)] = request
+        requests[key] = listed[_listener_key(request)] = request
     return Entries(requests=requests, problems=tuple(problems), refused=frozenset(refused - requests.keys()))
 
 
-def _listed(written: object, places: Places) -> list[JsonObject]:
+def _parse_entries(written: object, places: Places) -> list[JsonObject]:
+    """Parse the JSON text of the ConfigMap into its entries, or raise `ConfigError`."""
     path = ("data", SERVICES_KEY)
     try:
         value: object = json.loads(written) if isinstance(written, str) else None
@@ -90,7 +96,8 @@ def _listed(written: object, places: Places) -> list[JsonObject]:
     services = as_mapping(value).get("services")
     if as_mapping(value) is value and services is None:
         return []  # the provider leaves null when the last Service is gone
-    if (listed := as_sequence(services)) is not services:
+    listed = as_sequence(services)
+    if listed is not services:
         raise ConfigError([places.problem('expected {"services": [...]}; kubevip keeps the last good list', *path)])
     if len(listed) > MAX_ENTRIES:
         message = f"expected at most {MAX_ENTRIES} services; kubevip keeps the last good list"
@@ -104,7 +111,7 @@ def _key(entry: JsonObject) -> str:
     return text(entry, "uid") or (f"{name}:{entry.get('port')}" if name else "")
 
 
-def _repetition(
+def _find_duplicate(
     key: str,
     request: AddressRequest,
     requests: Mapping[str, AddressRequest],
@@ -112,13 +119,15 @@ def _repetition(
 ) -> str:
     """Return a problem and its remedy if an entry duplicates an earlier entry, or else "". The earlier entry wins."""
     (port,) = request.ports
-    if (other := listed.get(_listener(request))) is not None:
+    other = listed.get(_listener_key(request))
+    if other is not None:
         (address,) = other.addresses
         return (
             f"{other.label} leads {address} to port {port.number}/{port.protocol} of this Service already; this one, "
             f"for {request.addresses[0]}, is left out: remove one of them, or give it another port"
         )
-    if (other := requests.get(key)) is not None:
+    other = requests.get(key)
+    if other is not None:
         return (
             f'{other.label} has the uid "{key}" already; this one, for port {port.number}/{port.protocol}, is left '
             "out: remove one of them, or give it a uid of its own"
@@ -126,14 +135,15 @@ def _repetition(
     return ""
 
 
-def _listener(request: AddressRequest) -> tuple[object, ...]:
-    """Return the fields that no two entries may have in common: they would be one listener."""
+def _listener_key(request: AddressRequest) -> tuple[object, ...]:
+    """Return the fields that must be unique among the entries, because they name the entry's load balancer."""
     return (request.service, request.ports, request.addresses[0].version)
 
 
 def _read_request(
     entry: JsonObject, namespace: str, owner: str, index: int, permitted: Sequence[Network]
 ) -> AddressRequest:
+    """Return the request of one entry, or raise `ValueError` with a message for the user."""
     name = text(entry, "serviceName")
     port = entry.get("port")
     protocol = text(entry, "type").upper() or "TCP"
@@ -154,7 +164,7 @@ def _read_request(
         service=(namespace, name),
         addresses=(address,),
         ports=(ServicePort(number=port, protocol=protocol),),
-        rank=(f"{index:06}",),  # the provider appends: the first entry has the address
+        rank=(f"{index:06}",),  # new entries are appended, so the oldest entry wins a contested address
     )
 
 

@@ -1,6 +1,8 @@
-"""Builds the configuration of the agents `egress` and `port-filter` from the Services. No I/O.
+"""Builds the firewall configuration for Kubernetes Services. No I/O.
 
-The sections are built again from each translation, so no rule outlives its Service, its Pod or its address.
+Two agents (plugins that run as background tasks on each node) apply it. `egress` gives a Service's address to the
+outgoing connections of its Pods. `port-filter` drops traffic to the ports of an address that no Service uses. The
+configuration is built again after each change, so no rule outlives its Service, its Pod or its address.
 """
 
 from __future__ import annotations
@@ -29,23 +31,25 @@ _PORTS = "egress-destination-ports"
 _ALLOWED = "egress-allowed-networks"
 _DENIED = "egress-denied-networks"
 _INTERNAL = "egress-no-internal-traffic"
-#: The annotations that are read, those that ask for the default behaviour, and one that kube-vip wrote.
+#: The known egress annotations. kubevip reads the first five. The others ask for kubevip's default behaviour, or were
+#: written by kube-vip itself.
 EGRESS_ANNOTATIONS = (
     *(EGRESS, _PORTS, _ALLOWED, _DENIED, _INTERNAL),
     *("egress-ipv6", "egress-internal", "egress-detect-api-server", "egress-nftables-table"),
 )
 #: Each allowed network and port is one rule of the kernel.
 MAX_ITEMS = 32
-#: kube-vip's assumption where no Node has a network of Pods.
+#: The Pod network that kube-vip assumes if no Node has a `podCIDR`.
 _USUAL_POD_NETWORK = ip_network("10.0.0.0/16")
-#: The answers of a DHCP server to a renewal go to the address.
+#: This port stays open, because a DHCP server sends its reply to a renewal to the leased address.
 _DHCP_CLIENT = "udp/68"
 
 
 def read_egress(annotation: Callable[[str], str]) -> Egress | None:
     """Return the egress that a Service's annotations ask for; None if they ask for none.
 
-    :raises ValueError: naming the annotation.
+    :param annotation: returns the value of an annotation, given its name without `kube-vip.io/`.
+    :raises ValueError: an annotation is invalid. The message names the annotation.
     """
     if annotation(EGRESS).lower() != "true":
         return None
@@ -69,7 +73,7 @@ def read_egress(annotation: Callable[[str], str]) -> Egress | None:
         if found is None or not 1 <= int(found[2]) <= 65535:
             raise ValueError(f'{_PORTS}: expected ports such as tcp:443,udp:53, got "{item[:40]}"')
         ports.append(f"{found[1] or 'tcp'}/{int(found[2])}")
-    # Despite its name, kube-vip translates the traffic inside the cluster, too, if this one is set.
+    # Despite its name, this annotation makes kube-vip apply the egress address to traffic inside the cluster too.
     is_internal = annotation(_INTERNAL).lower() not in ("", "false")
     return Egress(ports=tuple(ports), allowed=networks(_ALLOWED), denied=networks(_DENIED), is_internal=is_internal)
 
@@ -95,7 +99,8 @@ def egress_rules(
     A Pod that is not ready counts as well: it may need its address to get ready.
     """
     for address in addresses:
-        if sources := [it.address for it in pods if (":" in it.address) == (address.version == 6)]:
+        sources = [it.address for it in pods if (":" in it.address) == (address.version == 6)]
+        if sources:
             yield {
                 "address": str(address),
                 "sources": sources,

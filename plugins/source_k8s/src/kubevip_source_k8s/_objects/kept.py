@@ -48,23 +48,29 @@ def kept_service(value: JsonObject) -> JsonObject:
     spec = inner(value, "spec")
     kept = _picked(metadata, (*_IDENTITY, "creationTimestamp", "deletionTimestamp"))
     annotations = inner(metadata, "annotations")
-    if ours := {
-        intern(name): annotations[name]
-        for name in annotations
-        if name.startswith((PREFIX, WRITTEN, POOL_INTERFACE, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS))
-    }:
+    prefixes = (PREFIX, WRITTEN, POOL_INTERFACE, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS)
+    ours = {intern(name): annotations[name] for name in annotations if name.startswith(prefixes)}
+    if ours:
         kept["annotations"] = ours
-    asked = _picked(spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity"))
-    ports = objects(spec, "ports")[: MAX_PORTS + 1 if asked.get("type") == "LoadBalancer" else None]
-    asked["ports"] = [_picked(port, ("name", "port", "protocol")) for port in ports]
-    if sources := texts(spec, "loadBalancerSourceRanges"):
-        asked["loadBalancerSourceRanges"] = sources
-    if families := texts(spec, "ipFamilies"):
-        asked["ipFamilies"] = tuple(map(intern, families))
+
+    kept_spec = _picked(
+        spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity")
+    )
+    ports = objects(spec, "ports")
+    if kept_spec.get("type") == "LoadBalancer":
+        ports = ports[: MAX_PORTS + 1]  # one more than the limit, so that the excess can be reported
+    kept_spec["ports"] = [_picked(port, ("name", "port", "protocol")) for port in ports]
+    sources = texts(spec, "loadBalancerSourceRanges")
+    if sources:
+        kept_spec["loadBalancerSourceRanges"] = sources
+    families = texts(spec, "ipFamilies")
+    if families:
+        kept_spec["ipFamilies"] = tuple(map(intern, families))
     status = _picked(inner(value, "status"), ("loadBalancer",))
-    if conditions := [it for kind in (ALLOCATED, IN_USE, LEASED, OF_NODES) if (it := condition_of(value, kind))]:
+    conditions = [it for kind in (ALLOCATED, IN_USE, LEASED, OF_NODES) if (it := condition_of(value, kind))]
+    if conditions:
         status["conditions"] = [_picked(it, ("type", "status", "message")) for it in conditions]
-    return {"metadata": kept, "spec": asked, **({"status": status} if status else {})}
+    return {"metadata": kept, "spec": kept_spec, **({"status": status} if status else {})}
 
 
 def kept_service_with_labels(value: JsonObject) -> JsonObject:
@@ -102,7 +108,7 @@ ENDPOINTS_BY: Mapping[EndpointsFrom, tuple[Resource, Callable[[JsonObject], Endp
 
 
 def _picked(value: JsonObject, names: Iterable[str]) -> dict[str, object]:
-    """Return these fields of `value`, with their texts interned: many objects have the same texts."""
+    """Return the fields `names` of `value`. Strings are interned, because many objects have the same strings."""
     found = {name: value[name] for name in names if name in value}
     return {name: intern(it) if isinstance(it, str) else it for name, it in found.items()}
 
@@ -111,7 +117,8 @@ class EndpointIndex:
     """The endpoints of each Service, collected from EndpointSlices or Endpoints objects."""
 
     def __init__(self) -> None:
-        self._parts: dict[Key, dict[Key, EndpointList]] = {}
+        #: By Service, and then by the name of the object that lists the endpoints.
+        self._lists: dict[Key, dict[Key, EndpointList]] = {}
 
     def put(
         self, key: Key, part: EndpointList, *, before: EndpointList | None = None, is_gone: bool = False
@@ -119,12 +126,12 @@ class EndpointIndex:
         """Store an object, whose previous version is `before`; return the Services of both versions."""
         moved = before is not None and before.service != part.service
         if before is not None and (is_gone or moved):
-            parts = self._parts.get(before.service, {})
+            parts = self._lists.get(before.service, {})
             parts.pop(key, None)
             if not parts:
-                self._parts.pop(before.service, None)
+                self._lists.pop(before.service, None)
         if not is_gone:
-            self._parts.setdefault(part.service, {})[key] = part
+            self._lists.setdefault(part.service, {})[key] = part
         return (part.service, before.service) if before is not None and moved else (part.service,)
 
     def apply_changes(self, changes: Iterable[Change[EndpointList]]) -> list[Key]:
@@ -137,5 +144,5 @@ class EndpointIndex:
 
     def endpoints(self, service: Key) -> tuple[Endpoint, ...]:
         """Return the endpoints of a Service."""
-        parts = self._parts.get(service)
+        parts = self._lists.get(service)
         return all_of([part.endpoints for part in parts.values()]) if parts else ()

@@ -1,4 +1,9 @@
-"""An address request: the addresses and ports that one Service, or one entry of a ConfigMap, asks for."""
+"""An address request: the addresses and ports that one Service, or one entry of a ConfigMap, asks for.
+
+The Kubernetes source reads each object into an `AddressRequest`, so that later steps need not know the object's kind.
+This module also builds the load balancers of a request, and checks whether two requests may share an address. `Places`
+say which object and field a problem is about.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from kubevip import LoadBalancer, Place, Places, Section, why_unusable
-from kubevip_source_k8s._objects.endpoints import backends_of, resting_of
+from kubevip_source_k8s._objects.endpoints import backends_of, draining_backends_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -18,12 +23,12 @@ if TYPE_CHECKING:
     from kubevip_k8s.leases import LeaseName
     from kubevip_source_k8s._objects.endpoints import Endpoint, ServicePort
 
-#: The proxy for each transport where the source names none.
+#: The default proxy for each protocol.
 _PROXIES = {"tcp": "tcp", "udp": "nft"}
 
 Network = IPv4Network | IPv6Network
 
-#: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
+#: If kubevip balances, each port is a load balancer. All ports of a Service start together, and this many take 30 ms.
 MAX_PORTS = 100
 
 
@@ -32,13 +37,15 @@ def balancers_of(
 ) -> tuple[list[LoadBalancer], list[Problem]]:
     """Return a load balancer for each port of `request` and each family of `addresses`, and why some have no backends.
 
-    :param proxy: "": the default proxy of each port's protocol.
+    :param proxy: the proxy to use, or "" for the default proxy of each port's protocol.
     """
     balancers: list[LoadBalancer] = []
     problems: list[Problem] = []
     for version in (4, 6):
         bind_to = tuple(str(address) for address in addresses if address.version == version)
-        for port in request.ports if bind_to else ():
+        if not bind_to:
+            continue
+        for port in request.ports:
             backends, why = backends_of(endpoints, port, version)
             if why:
                 problems.append(request.places.problem(why, *request.ports_at))
@@ -50,7 +57,7 @@ def balancers_of(
                     proxy=proxy or protocol,
                     port=port.number,
                     bind_to=bind_to,
-                    backends=(*backends, *resting_of(endpoints, port, version)),
+                    backends=(*backends, *draining_backends_of(endpoints, port, version)),
                     options=_options(request, proxy or _PROXIES[protocol]),
                     places=request.places,
                 )
@@ -59,7 +66,7 @@ def balancers_of(
 
 
 def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
-    """Return the proxy's options about the clients of a Service; tcp and nft have the same keys."""
+    """Return the proxy's options for sticky sessions, source ranges and masquerading."""
     data: dict[str, object] = {}
     if request.has_affinity:
         data["clientAffinity"] = True
@@ -72,7 +79,10 @@ def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
 
 @frozen(kw_only=True)
 class Egress:
-    """The connections of a Service's Pods that leave from its address; the fields are those of the agent `egress`."""
+    """Which outgoing connections of a Service's Pods get the Service's address as their source.
+
+    The fields select the destinations. `is_internal` includes destinations inside the cluster.
+    """
 
     ports: tuple[str, ...] = ()
     allowed: tuple[Network, ...] = ()
@@ -90,7 +100,8 @@ class AddressRequest:
     :param only_local: only a node with an endpoint of the Service may hold the addresses.
     :param sources: only clients from these networks are admitted. Empty means all clients.
     :param has_affinity: sticky sessions: all connections from one client address go to the same endpoint.
-    :param rank: orders the requests for the same address. The smallest rank wins.
+    :param rank: the sort key, such as the creation time, that decides between requests for the same address. The
+        smallest rank wins.
     :param shown: the addresses in the object's status. The object keeps them whatever its rank.
     :param advice: the reason and note of each Event about a condition that is not an error.
     :param lease: the object's own Lease, which the holder of its addresses needs.
@@ -148,12 +159,15 @@ class AddressRequest:
         :param interface_owner: the request that already shares the address and names an interface, if there is one.
         """
         is_agreed = address in self.shown or (self.sharing_key and self.sharing_key == first.sharing_key)
-        if self.service[0] != first.service[0] and not is_agreed:
+        namespace, _ = self.service
+        first_namespace, _ = first.service
+        if namespace != first_namespace and not is_agreed:
             return f"{first.label}, of another namespace, already uses it"
         if interface_owner is not None and self.interface not in ("auto", interface_owner.interface):
             return f"{interface_owner.label} already uses it on interface {interface_owner.interface}; use the same one"
         for port in self.ports:
-            if (other := taken.get((port.number, port.protocol))) is not None:
+            other = taken.get((port.number, port.protocol))
+            if other is not None:
                 return f"{other} already uses port {port.number}/{port.protocol} of it; choose another port or address"
         return ""
 
@@ -170,9 +184,8 @@ def places_of(owner: str, path: tuple[str | int, ...] = ()) -> Places:
 def read_address(text: str, permitted: Sequence[Network] = ()) -> IPAddress:
     """Return the virtual IP that `text` asks for.
 
-    :param permitted: the networks that the address may be in; none: all.
-    :raises ValueError: when the text is no address that one machine can hold, or not permitted; the message is for
-        people.
+    :param permitted: the networks that the address may be in. Empty permits every address.
+    :raises ValueError: the text is no unicast address, or the address is not permitted. The message is for users.
     """
     text = text.strip()
     try:
@@ -181,7 +194,8 @@ def read_address(text: str, permitted: Sequence[Network] = ()) -> IPAddress:
         raise ValueError(f'expected an IPv4 or IPv6 address, got "{text[:80]}"') from None
     if address.is_unspecified:
         raise ValueError(f"{address} asks for an address by DHCP, which is not supported; name one")
-    if why := why_unusable(address):
+    why = why_unusable(address)
+    if why:
         raise ValueError(f"{address} {why}")
     if permitted and not any(address in network for network in permitted):
         listed = ", ".join(map(str, permitted))

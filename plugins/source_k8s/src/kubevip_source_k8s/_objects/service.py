@@ -1,4 +1,8 @@
-"""Reads the address request of a Service of type LoadBalancer. No I/O.
+"""Reads what a Service of type LoadBalancer asks of kubevip: its addresses, ports and options. No I/O.
+
+The Kubernetes source calls `request_of` for each changed Service. An invalid field is left out of the resulting
+`AddressRequest` and becomes one of its problems, so that the rest of the Service still works. The cloud provider is
+kubevip's own controller that allocates addresses from pools.
 
 `loadBalancerClass` decides whether kubevip serves a Service. An annotation or the spec names its addresses. An address
 that another load balancer left in the status is used only if it is within the source's `addresses`, because that
@@ -48,7 +52,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import Egress, Network
 
 PREFIX = "kube-vip.io/"
-#: How problems name a Service: this, its namespace, a slash and its name.
+#: The prefix of a Service's name in messages, as in "Service shop/web".
 OWNER = "Service "
 ADDRESSES = "loadbalancerIPs"
 INTERFACE = "serviceInterface"
@@ -66,9 +70,9 @@ EXPECTED = (
     *("allow-reconcile-without-endpoints", UNFILTERED, LEASE),
     *EGRESS_ANNOTATIONS,
 )
-#: The annotations that cause no warning on a Service with a DHCP lease. The agent `dhcp` reads them or does not need
-#: them.
-OF_DHCP = ("hwaddr", "requestedIP", "loadbalancerHostname", "macvlanName", "dhcp-broadcast")
+#: The annotations that cause no warning on a Service with a DHCP lease. kubevip's DHCP client reads them or does not
+#: need them.
+DHCP_ANNOTATIONS = ("hwaddr", "requestedIP", "loadbalancerHostname", "macvlanName", "dhcp-broadcast")
 #: The maximum number of unknown annotations of one Service that get a warning.
 MAX_WARNINGS = 16
 
@@ -132,7 +136,8 @@ def is_ours(service: JsonObject, rules: Rules) -> bool:
 
 def names_address(service: JsonObject) -> bool:
     """Return whether a user or a cloud provider has chosen addresses for the Service."""
-    return bool(find_request(service)[1] or allocated_addresses(service))
+    _, requested = find_request(service)
+    return bool(requested or allocated_addresses(service))
 
 
 def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
@@ -151,6 +156,8 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
     lease = reader.lease() if rules.has_leases else None
     egress = reader.egress(rules)
     reader.warn_of_unsupported(rules)
+    _, sharing_key = find_annotation(service, SHARING_KEY)
+
     return AddressRequest(
         owner=owner,
         service=(namespace, name),
@@ -163,7 +170,7 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
         shown=reader.shown,
         advice=tuple(reader.advice(rules)),
-        sharing_key=find_annotation(service, SHARING_KEY)[1],
+        sharing_key=sharing_key,
         labels=labels_of(service, "metadata", "labels"),
         lease=lease,
         egress=egress,
@@ -179,7 +186,7 @@ class _Reader:
     def __init__(self, service: JsonObject, places: Places) -> None:
         self._service = service
         self._places = places
-        self.shown = ingress_addresses(service)
+        self.shown = ingress_addresses(service)  # the addresses in the Service's status
         self.problems: list[Problem] = []
 
     def _annotation(self, name: str) -> str:
@@ -192,16 +199,19 @@ class _Reader:
         """Return the field that names the Service's addresses, and its text; an empty text if none does."""
         service = self._service
         path = ("status", "conditions")
-        found = find_request(service)
-        is_shared = {it.strip() for it in found[1].split(",")} <= set(map(str, rules.shared))
+        requested_at, requested = find_request(service)
+        is_shared = {it.strip() for it in requested.split(",")} <= set(map(str, rules.shared))
         if rules.only_allocated and not is_shared:
             return path, BY_DHCP if asks_for_dhcp(service) else allocated_addresses(service)
-        return found if found[1] else (path, allocated_addresses(service))
+        if requested:
+            return requested_at, requested
+        return path, allocated_addresses(service)
 
     def addresses(self, rules: Rules) -> Iterator[IPAddress]:
-        """Yield the addresses that are asked for, each once; for 0.0.0.0 the leased one, if there is one."""
+        """Yield each valid address that the Service asks for, once. 0.0.0.0 stands for the address leased by DHCP."""
         path, asked = self._requested(rules)
         if not asked and not rules.only_allocated and not is_marked(self._service):
+            # Adopt the addresses that another load balancer left in the status, if they are permitted.
             inside = (it for it in self.shown if any(it in network for network in rules.permitted))
             path = ("status", "loadBalancer")
             asked = ",".join(map(str, inside))
@@ -231,7 +241,7 @@ class _Reader:
             yield address
 
     def _check_family(self, address: IPAddress) -> None:
-        """Refuse an address that kube-proxy has no rules for: they are of the families of the cluster IPs."""
+        """Refuse an address of an IP family that the Service lacks, because kube-proxy has no rules for it."""
         families = texts(self._service, "spec", "ipFamilies")
         if families and f"IPv{address.version}" not in families:
             raise ValueError(
@@ -271,7 +281,7 @@ class _Reader:
             yield "ClientAddressHidden", _CLIENT_HIDDEN
 
     def sources(self, rules: Rules) -> tuple[Network, ...] | None:
-        """Return the networks whose clients are let in, none for all; None where that cannot be enforced."""
+        """Return the networks whose clients are admitted. Empty admits all clients, and None admits no client."""
         path: tuple[str, ...] = ("spec", "loadBalancerSourceRanges")
         asked = texts(self._service, *path)
         if not asked:
@@ -292,7 +302,8 @@ class _Reader:
     def interface(self) -> str:
         """Return the interface that the Service names, else that of its pool."""
         annotation = PREFIX + INTERFACE if self._annotation(INTERFACE) else POOL_INTERFACE
-        if not (name := text(self._service, "metadata", "annotations", annotation).strip()):
+        name = text(self._service, "metadata", "annotations", annotation).strip()
+        if not name:
             return "auto"
         if re.fullmatch(INTERFACE_NAME, name):
             return name
@@ -331,7 +342,7 @@ class _Reader:
     def warn_of_unsupported(self, rules: Rules) -> None:
         annotations = inner(self._service, "metadata", "annotations")
         names = [name.removeprefix(PREFIX) for name in annotations if name.startswith(PREFIX)]
-        known = (*EXPECTED, *OF_DHCP) if asks_for_dhcp(self._service) else EXPECTED
+        known = (*EXPECTED, *DHCP_ANNOTATIONS) if asks_for_dhcp(self._service) else EXPECTED
         unknown = [name for name in names if name not in known and self._annotation(name) not in ("", "false")]
         for name in sorted(unknown)[:MAX_WARNINGS]:
             message = "kubevip does not know this annotation, and ignores it"

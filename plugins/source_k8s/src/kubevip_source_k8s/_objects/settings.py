@@ -1,4 +1,9 @@
-"""Derives the settings that all objects of a source share, including their group and election."""
+"""Derives from the Kubernetes source's configuration the settings that apply to all of its Services. No I/O.
+
+Above all, they say who elects the holder of an address. Most addresses share one group (a set of virtual IPs that fail
+over together). Unless the configuration names a group or an election, the source defines its own elections by Lease. An
+`Instance` is such a definition: a plugin's name with its configuration.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +17,10 @@ from kubevip_source_k8s._config import PrefixLengths
 if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
 
-#: The place of items that no object of the cluster asks for; the source does not know the lines of its section.
+#: Where problems are reported that belong to the source's configuration, and not to a Kubernetes object.
 PLACES = Places(root=Place(file="source k8s"))
 
-#: The source's own group and election, and the election of groups of one address each.
+#: The name of the source's own group and its election. OWN_LOCAL elects separately for each address.
 OWN = "services"
 OWN_LOCAL = "services-local"
 
@@ -36,7 +41,10 @@ class SourceSettings:
     :param has_interface_groups: addresses whose object names an interface share one group for each interface. An
         interface that is missing on some nodes then does not move the other addresses.
     :param spreads: shared groups are split into subgroups by the last byte of the address, which limits their number.
+    :param balances: kubevip runs the load balancers, instead of kube-proxy.
+    :param announcers: the plugins that make the network send an address's traffic to its holder.
     :param instances: the elections that the source creates itself.
+    :param local_instances: the elections that the source adds while some address has a group of its own.
     :param groups: the groups that the source creates itself.
     """
 
@@ -60,12 +68,12 @@ class SourceSettings:
 
 def make_settings(config: K8sSourceConfig, node: str) -> SourceSettings:
     """Return the settings that all objects of the source share on this node."""
-    own = config.group is None and config.election is None
+    has_own_election = config.group is None and config.election is None
     group = config.group or OWN
     instances: tuple[Instance, ...] = ()
     local_instances: tuple[Instance, ...] = ()
     groups: tuple[Group, ...] = ()
-    if own:
+    if has_own_election:
         instances = (_election(OWN, config),)
         local_instances = (_election(OWN_LOCAL, config, scope="service"),)
         groups = (Group(name=group, election=OWN),)
@@ -81,8 +89,8 @@ def make_settings(config: K8sSourceConfig, node: str) -> SourceSettings:
         follows_local_pods=config.follow_local_pods,
         reserved_ports=config.share.reserved_ports if config.share is not None else (),
         proxy=config.proxy,
-        local_election=OWN_LOCAL if own else config.election or "",
-        has_interface_groups=config.group is None and not own,  # further Leases would need further permissions
+        local_election=OWN_LOCAL if has_own_election else config.election or "",
+        has_interface_groups=config.group is None and not has_own_election,  # more Leases need more permissions
         spreads=config.spread,
         writes_status=config.write_status,
         instances=instances,
@@ -101,6 +109,7 @@ def source_name(config: K8sSourceConfig) -> str:
 
 
 def _election(name: str, config: K8sSourceConfig, **data: object) -> Instance:
+    """Return the definition of an election by the source's own Lease."""
     lease = {"lease": config.own_lease}
     section = Section(provider="k8s", data={**lease, **data, **config.access_keys}, places=PLACES.below("lease"))
     return Instance(kind=Kind.ELECTION, name=name, section=section, is_private=True)

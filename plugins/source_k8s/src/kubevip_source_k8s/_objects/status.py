@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_k8s import JsonObject
 
-#: The annotation; its value is the addresses that were written, separated by commas, a space and the source.
+#: The annotation that marks a status as kubevip's. Its value is "ADDRESS,ADDRESS SOURCE".
 WRITTEN = "kubevip.io/status-written"
 #: kube-vip's annotation; its value is the node that holds the addresses.
 HOLDER = "kube-vip.io/vipHost"
@@ -33,8 +33,8 @@ def ingress_of(service: JsonObject) -> list[JsonObject]:
 def wanted_ingress(addresses: Sequence[IPAddress], ip_mode: str) -> list[JsonObject]:
     """Return the ingress entries that the status should have.
 
-    :param ip_mode: "VIP" (packets arrive with the address: nodes may short-cut), "Proxy" (they go through a proxy,
-        nodes may not); "" for a server that does not know the field.
+    :param ip_mode: "VIP" lets kube-proxy intercept traffic to the address on every node. "Proxy" makes that traffic go
+        through kubevip's proxy. "" is for a server that does not know the field.
     """
     return [{"ip": str(address), **({"ipMode": ip_mode} if ip_mode else {})} for address in addresses]
 
@@ -45,19 +45,15 @@ def status_patch(
     """Return the merge patch that writes `addresses` into the status; None when the status has them already.
 
     :param source: the name of the writing source: unique in the cluster, and the same on all its nodes.
-    :param holder: the node to name in `HOLDER`; "": that annotation stays as it is.
+    :param holder: the node to name in the annotation `HOLDER`, or "" to leave that annotation unchanged.
     """
     ingress = wanted_ingress(addresses, ip_mode)
-    now = [
-        {key: value for key, value in item.items() if key in ("ip", "ipMode", "hostname")}
-        for item in ingress_of(service)
-    ]
-    if not ip_mode:
-        now = [{key: value for key, value in item.items() if key != "ipMode"} for item in now]
+    compared = ("ip", "ipMode", "hostname") if ip_mode else ("ip", "hostname")
+    current = [{key: value for key, value in item.items() if key in compared} for item in ingress_of(service)]
     mark = f"{','.join(sorted(map(str, addresses)))} {source}"
     if holder and text(service, "metadata", "annotations", HOLDER) != holder:
         return _patch(service, ingress, mark, {HOLDER: holder})
-    if sorted(map(repr, now)) == sorted(map(repr, ingress)) and _mark_of(service) == mark:
+    if sorted(map(repr, current)) == sorted(map(repr, ingress)) and _mark_of(service) == mark:
         return None
     return _patch(service, ingress, mark)
 
@@ -114,9 +110,8 @@ def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
     if writer != source:
         return None
     ingress = ingress_of(service)
-    is_as_written = all("ip" in item for item in ingress) and written == ",".join(
-        sorted(text(item, "ip") for item in ingress)
-    )
+    current = ",".join(sorted(text(item, "ip") for item in ingress))
+    is_as_written = all("ip" in item for item in ingress) and written == current
     if not is_as_written:
         return _patch(service, ingress, None)
     return _patch(service, None, None, {HOLDER: None} if text(service, "metadata", "annotations", HOLDER) else None)
@@ -134,6 +129,7 @@ def _mark_of(service: JsonObject) -> str:
 def _patch(
     service: JsonObject, ingress: list[JsonObject] | None, mark: str | None, more: JsonObject | None = None
 ) -> JsonObject:
+    """Return a merge patch that sets the ingress entries, the annotation `WRITTEN`, and `more` annotations."""
     return {
         "metadata": {"resourceVersion": version_of(service), "annotations": {WRITTEN: mark, **(more or {})}},
         "status": {"loadBalancer": {"ingress": ingress or None}},

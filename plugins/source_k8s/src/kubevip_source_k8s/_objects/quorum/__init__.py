@@ -1,1 +1,1 @@
-"""Reads from Kubernetes objects which nodes elect among themselves by raft, and which Lease they replace."""
+"""The rules for a raft election on Kubernetes: its members, its recovery, and the Leases that it replaces. No I/O."""

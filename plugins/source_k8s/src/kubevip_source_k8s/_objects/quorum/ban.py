@@ -1,4 +1,8 @@
-"""Describes why this node may hold no address, and detects when that leaves a Service without a holder. No I/O."""
+"""Describes why this node may hold no address, and detects when that leaves a Service without a holder. No I/O.
+
+A Kubernetes Node that is cordoned, excluded from load balancers or deleted is drained: its virtual IPs move to other
+nodes. A `Ban` goes further, and keeps the node from holding an address even if no other node can hold it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-#: kubeadm gives it to every node of the control plane.
+#: The label that excludes a Node from load balancers. kubeadm sets it on every control-plane node.
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 #: These values of the label do not exclude a node, as in Kubernetes' service controller (strconv.ParseBool). Any other
@@ -49,7 +53,8 @@ class Ban:
     def explain(self, candidates: Collection[str] | None) -> str:
         """Return a problem and its remedy if the ban leaves a Service without any possible holder, or else "".
 
-        :param candidates: the nodes with its endpoints, for externalTrafficPolicy Local; None: any node would do.
+        :param candidates: with externalTrafficPolicy Local, the nodes that have an endpoint of the Service. None if any
+            node could hold the address.
         """
         if self.others is None or self.reason is not DrainReason.EXCLUDED:
             return ""

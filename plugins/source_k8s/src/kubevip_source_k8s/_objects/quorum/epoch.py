@@ -1,4 +1,8 @@
-"""Decides when the nodes of a cluster replace a lost quorum by starting the next epoch. Pure.
+"""Decides when the nodes of a Kubernetes cluster replace a raft cluster that has lost its quorum. No I/O.
+
+Each such recovery starts a new epoch. The agent `k8s-group`, a background task on every node, calls `EpochRules.decide`
+and writes the result to a Secret. A promise is a voter's time-limited support for the holder of a virtual IP. The
+holder of the old epoch may keep its addresses until those promises have expired.
 
 One record on the Secret names the current epoch and its voters. Every change of the record is a compare-and-swap, so
 all nodes agree on the order of the changes. A node starts the next epoch only if a majority of the recorded voters
@@ -26,16 +30,16 @@ EPOCH_STEP = 2**20
 #: A node lacks a quorum when it has known no leader for this long, plus the length of a promise.
 LEADERLESS_SECONDS = 2.0
 
-#: After a start it waits at least this long, plus a promise: all nodes may be starting, and will soon elect a leader.
+#: After a start, a node waits at least this long plus the length of a promise, because all nodes may be starting.
 STARTING_SECONDS = 6.0
 
 #: An epoch that has never had a leader gets this much longer: its first node needs time to start.
 FORMING_SECONDS = 20.0
 
-#: The promise of an epoch that never recorded one: the only member of a cluster gives itself promises of this length.
+#: The length of a promise if the record has none. The only member of a cluster gives itself promises of this length.
 UNRECORDED_PROMISE_SECONDS = 6.0
 
-#: A voter that has stopped for an epoch that nobody starts runs again after this long.
+#: A voter that has stopped to allow a new epoch runs again after this long, if no node has started the epoch.
 GIVE_UP_SECONDS = 10.0
 
 
@@ -103,7 +107,7 @@ class EpochRules:
         self._epoch = 0
         self._started_at = now
         self._leaderless_since = now
-        self._suspended_since = now
+        self._suspended_since = now  # since when this node's election has been kept closed
 
     def decide(
         self, record: EpochRecord, member: MemberReport, nodes: Nodes, *, is_suspended: bool, now: float, chance: float
@@ -118,21 +122,24 @@ class EpochRules:
             self._leaderless_since = now
         if not is_suspended:
             self._suspended_since = now
-        has_evidence = self._has_enough(record, record.stopped, nodes)
-        if now - self._suspended_since > GIVE_UP_SECONDS and not has_evidence:
+        is_quorum_impossible = self._blocks_quorum(record, record.stopped, nodes)
+        if now - self._suspended_since > GIVE_UP_SECONDS and not is_quorum_impossible:
             self._leaderless_since = now
             # A node that stated `leaderless` has stopped responding. The remaining nodes will state it again.
             record = evolve(record, leaderless=frozenset())
             return Decision(record=without_statements(record, self._node), is_suspended=False)
-        if self._find_overdue_seconds(record, member, nodes, now) < 0:
+
+        if self._find_overdue_seconds(record, member, nodes, now) < 0:  # there is a leader, or there may be one soon
             record = without_statements(record, self._node)
             return Decision(record=_with_voters_of(member, record, nodes), is_suspended=False)
-        if has_evidence and not nodes.is_gone(self._node):
+        if is_quorum_impossible and not nodes.is_gone(self._node):
             return Decision(record=self._start_epoch(record, member, chance), is_suspended=False)
         if self._node not in _list_electorate(record, nodes):
             return Decision(record=without_statements(record, self._node), is_suspended=False)
+
+        # This voter has no leader. It stops only if enough other voters have no leader either.
         record = evolve(record, leaderless=record.leaderless | {self._node})
-        if not self._has_enough(record, record.leaderless | record.stopped, nodes):
+        if not self._blocks_quorum(record, record.leaderless | record.stopped, nodes):
             return Decision(record=evolve(record, stopped=record.stopped - {self._node}), is_suspended=False)
         if is_suspended and not member.is_running:
             record = with_stopped(record, self._node, member)
@@ -142,21 +149,21 @@ class EpochRules:
         """Return the unresponsive nodes that block the next epoch. Empty while this node has a quorum, or may soon."""
         known = record.leaderless | record.stopped
         is_overdue = self._find_overdue_seconds(record, member, nodes, now) >= LEADERLESS_SECONDS
-        if not is_overdue or self._has_enough(record, known, nodes):
+        if not is_overdue or self._blocks_quorum(record, known, nodes):
             return []
         return sorted(name for name in _list_electorate(record, nodes) - known if not nodes.is_gone(name))
 
     def _find_overdue_seconds(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> float:
         """Return for how long this node has lacked a quorum; a negative number if it does not."""
         due = self._leaderless_since + LEADERLESS_SECONDS + member.promise_seconds
-        if self._has_enough(record, record.stopped, nodes):
+        if self._blocks_quorum(record, record.stopped, nodes):
             return now - due
         if record.index == 0:
             due += FORMING_SECONDS + 2 * record.promise_seconds
         return now - max(due, self._started_at + STARTING_SECONDS + record.promise_seconds)
 
     @staticmethod
-    def _has_enough(record: EpochRecord, stopped: frozenset[str], nodes: Nodes) -> bool:
+    def _blocks_quorum(record: EpochRecord, stopped: frozenset[str], nodes: Nodes) -> bool:
         """Return whether no quorum can form without the nodes that are `stopped` or gone."""
         electorate = _list_electorate(record, nodes)
         count = sum(name in stopped or nodes.is_gone(name) for name in electorate)
@@ -165,6 +172,7 @@ class EpochRules:
         return count == len(electorate)  # any one of them may be the only voter
 
     def _start_epoch(self, record: EpochRecord, member: MemberReport, chance: float) -> EpochRecord:
+        """Return the record of the next epoch, in which this node is the only voter."""
         count = max(record.epoch, member.epoch) // EPOCH_STEP + 1
         unrecorded_seconds = 0.0 if record.index else UNRECORDED_PROMISE_SECONDS
         return EpochRecord(

@@ -25,28 +25,28 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import JsonObject
 
-#: The maximum that the API server accepts (int32): 68 years. Electors wait for the duration in the Lease, not for their
+#: The maximum that the API server accepts (int32): 68 years. Old Pods wait for the duration in the Lease, not for their
 #: own setting.
 MAX_LEASE_SECONDS = 2**31 - 1
 
 #: A missing Lease may have had a holder a moment ago. A holder writes it again within a second or two.
 VACANT_SECONDS = 5.0
 
-#: The duration of a record that names none: the longest that client-go's electors ask for by default.
+#: The duration to assume if the Lease has none: client-go's usual lease duration.
 UNKNOWN_SECONDS = 15.0
 
-#: An elector that releases a Lease leaves no holder, and this duration.
+#: A Pod that releases a Lease leaves no holder, and this duration.
 _RELEASED_SECONDS = 1
 
 #: kube-vip releases its Lease before it removes its addresses, so this node waits this long. kubevip needs no wait.
 WITHDRAW_SECONDS = 2.0
 
-#: The identity of a kubevip: node, incarnation, and a random number. kube-vip's is the name of its node.
+#: The holder identity of a kubevip: node, a counter of starts, and a random number. kube-vip uses the node's name.
 _KUBEVIP = re.compile(r".+_\d+-[0-9a-f]+")
 
 
 def kept_lease(value: JsonObject) -> JsonObject:
-    """Return the kept fields of a Lease."""
+    """Reduce a Lease to the fields that this module reads, for the cache."""
     metadata = {name: text(value, "metadata", name) for name in ("namespace", "name", "resourceVersion")}
     owners = objects(value, "metadata", "ownerReferences")
     return {"metadata": {**metadata, "ownerReferences": owners}, "spec": dict(inner(value, "spec"))}
@@ -84,12 +84,12 @@ class FormerLease:
         self.holder = ""
         self.free_at = math.inf
         self.is_of_kubevip = self.is_long = self.has_owner = False
-        self._record: object = None
+        self._record: object = None  # whether the Lease existed, and its spec, as last seen
         self.version = ""
         """The Lease's resourceVersion; "" if the API has no such Lease."""
 
     def observe(self, lease: JsonObject | None, now: float) -> None:
-        """Record the Lease as the API has it; None: there is no such Lease."""
+        """Update the state from the Lease as the API server has it. None means that the Lease does not exist."""
         spec = inner(lease, "spec")
         record = (lease is not None, dict(spec))
         self.version = version_of(lease)

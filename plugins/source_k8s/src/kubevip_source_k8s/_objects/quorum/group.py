@@ -1,4 +1,9 @@
-"""Reads and writes the Secret of the raft nodes, which has their shared key and the record of their epoch. No I/O."""
+"""Parses and builds the Kubernetes Secret from which the nodes form their raft cluster. No I/O.
+
+The Secret's data is a `Founding`: the key that the nodes share, and the founder, which is the node that bootstraps the
+cluster. An annotation has the `EpochRecord`: the current voters, and the epoch, which counts the recoveries from a lost
+quorum. Each node keeps a copy of the Secret on disk, so that it can restore the key.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +35,13 @@ KEPT = "kept"
 #: The annotation of the Secret that holds the `EpochRecord`, as JSON.
 RECORD = "kubevip.io/epoch"
 
-#: An Ed25519 private key, PKCS #8, up to its 32 bytes (RFC 8410 7).
+#: The PKCS #8 encoding of an Ed25519 private key, without the 32 bytes of the key itself (RFC 8410 7).
 _BEFORE_SEED = bytes.fromhex("302e020100300506032b657004220420")
 SEED_BYTES = 32
 
 
 class GroupError(ValueError):
-    """A Secret or Node lacks a needed field; one line."""
+    """A Secret or a Node lacks a field that raft needs. The message is one line for the user."""
 
 
 @frozen(kw_only=True)
@@ -48,7 +53,7 @@ class Founding:
 
 
 def new_founding(founder: str, seed: bytes) -> Founding:
-    """Return the key and the founder of a new group.
+    """Return the key and the founder of a new raft cluster.
 
     :param seed: 32 random bytes, the private key.
     """
@@ -57,16 +62,16 @@ def new_founding(founder: str, seed: bytes) -> Founding:
 
 
 def new_secret(name: str, founding: Founding) -> JsonObject:
-    """Return the Secret of a new group, for a cluster that has none."""
+    """Return a new Secret with `founding`, to be created if the Secret does not exist."""
     metadata = {"name": name, "labels": {"app.kubernetes.io/name": "kubevip"}, "annotations": {MARK: KEPT}}
     return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "Opaque", "data": _data_of(founding)}
 
 
 def secret_patch(secret: JsonObject, known: Founding | None, new: Founding) -> JsonObject | None:
-    """Return the merge patch that gives a Secret its key and its mark; None if it needs no change.
+    """Return the merge patch that gives a Secret its key and the annotation `MARK`; None if it needs no change.
 
     :param known: the content that this node has last read from the same object.
-    :param new: the content if a new group is due.
+    :param new: the content to write if a new key is needed.
     :raises GroupError: when a field is missing.
     """
     mark = text(secret, "metadata", "annotations", MARK)
@@ -106,7 +111,7 @@ def secret_file(secret: JsonObject) -> str:
 
 
 def known_founding(file: str, secret: JsonObject) -> Founding | None:
-    """Return the content of a node's copy; None if it is that of another Secret, as after a new installation."""
+    """Return the content of a node's copy `file`. None if it was copied from another Secret, as after a reinstall."""
     copy = parse_object(file)
     try:
         return founding_of(copy) if copy.get("uid") == text(secret, "metadata", "uid") else None
@@ -165,7 +170,7 @@ def record_patch(secret: JsonObject, record: EpochRecord) -> JsonObject:
 
 
 def parse_object(json_text: str) -> JsonObject:
-    """Return the object that a text holds; an empty one for any other text."""
+    """Parse a JSON object. Return an empty object for any other text."""
     try:
         return as_mapping(json.loads(json_text))
     except ValueError:

@@ -1,7 +1,8 @@
-"""The two files through which the agent `k8s-group` and this node's election talk to each other. Pure.
+"""Formats and parses the two files through which the agent `k8s-group` and the raft election talk. No I/O.
 
-The agent writes the group file: where the other nodes are, and what the API server has recorded. The election writes
-its report. docs/explanation/raft.md lists the fields of both.
+The agent is a background task that follows the Kubernetes API server. It writes the group file: where the other nodes
+are, and which voters and epoch (a count of recoveries from a lost quorum) are recorded on the cluster's Secret. The
+election writes a report of its own state. docs/explanation/raft.md lists the fields of both files.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ def _find_address(node: JsonObject) -> str:
 
 
 def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
-    """Return the facts of the Nodes that count as evidence."""
+    """Return which Nodes exist and which are out of service, the evidence that a voter is gone."""
     out_of_service = frozenset(node.name for node in nodes if node.is_out_of_service)
     return Nodes(names=frozenset(node.name for node in nodes), out_of_service=out_of_service)
 
@@ -102,7 +103,7 @@ def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject)
     deleted = [name for name in (*texts(before, "deleted"), *texts(before, "nodes")) if name not in by_name]
     own = by_name.get(own_name)
     address = own.address if own is not None else ""
-    if own_name in deleted:  # the node may lead, and has to give up its vote
+    if own_name in deleted:  # the election must keep running, so that this node can give up its vote
         address = text(before, "address")
     if not address:
         raise GroupError(f"node {own_name} has no InternalIP in the cluster yet")

@@ -1,4 +1,8 @@
-"""The subnets of this node, which decide whether its neighbours can find an address on this node. No I/O."""
+"""The subnets of this node, which decide whether its neighbours can find an address on this node. No I/O.
+
+Neighbours send ARP requests only for addresses in their subnet. So the Kubernetes source prefers, as the holder of a
+Service's address, a node that has an interface in the subnet of that address.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Subnets:
-    """The node's own addresses, each with its subnet; none where they are not known."""
+    """The node's own addresses, each with its subnet. Both sets are empty if the addresses are unknown."""
 
     own: frozenset[IPv4Interface | IPv6Interface] = frozenset()
     interfaces: frozenset[tuple[str, IPv4Interface | IPv6Interface]] = frozenset()
@@ -23,7 +27,7 @@ class Subnets:
 
     @classmethod
     def of(cls, machine: Machine) -> Subnets:
-        """Return the subnets of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
+        """Return the subnets of a machine, without host addresses (such as virtual IPs) and link-local addresses."""
         found = ((interface.name, it) for interface in machine.interfaces for it in interface.addresses)
         interfaces = [
             (name, it) for name, it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local

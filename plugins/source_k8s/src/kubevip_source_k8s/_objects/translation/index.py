@@ -1,4 +1,9 @@
-"""Stores the address requests and the endpoints, and looks them up by object, by address and by Service. No I/O."""
+"""Stores the address requests and the endpoints, and looks them up by object, by address and by Service. No I/O.
+
+An address request is what one Kubernetes object (a Service, or an entry of a ConfigMap) asks for: addresses, and ports
+that lead to a Service's endpoints. The translator, which turns the requests into virtual IPs, uses this index to find
+out quickly what a change affects.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Splits the desired state into independent parts, so that a change rebuilds only one part. No I/O.
 
-Addresses belong to the same part if one object has both. Nearly always a part is one Service with its address.
+The desired state lists the virtual IPs and load balancers of this node, for what may be thousands of Kubernetes
+Services. A part is the desired state of a few addresses, and kubevip's core compares only the parts that have changed.
+Two addresses belong to the same part if one Service has both. Nearly always a part is one Service with its address.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Parts:
-    """The parts, by their first address, in `now`.
+    """Keeps the parts up to date. `now` maps the first address of each part to the part.
 
     :param neighbours: returns the addresses that share an object with an address, perhaps including that address.
     :param desired: returns the desired state of addresses that belong together; it is empty for unclaimed addresses.
@@ -32,8 +34,9 @@ class Parts:
         """The number of parts with a group of their own."""
         self._neighbours = neighbours
         self._desired = desired
-        self._dirty: dict[IPAddress, None] = {}
-        self._together: dict[IPAddress, tuple[IPAddress, ...]] = {}
+        self._dirty: dict[IPAddress, None] = {}  # the addresses whose part must be rebuilt, as an ordered set
+        #: For each address, all addresses of its part.
+        self._addresses_of_part: dict[IPAddress, tuple[IPAddress, ...]] = {}
 
     def touch(self, addresses: Iterable[IPAddress]) -> None:
         """Mark the parts of these addresses to be rebuilt."""
@@ -48,17 +51,22 @@ class Parts:
         return bool(self._dirty)
 
     def _rebuild(self, address: IPAddress) -> None:
+        """Rebuild the part of `address`, which may have gained or lost addresses."""
+        # Collect all addresses that are connected to `address` through shared Services.
         found = {address}
         waiting = [address]
         while waiting:
-            new = found.symmetric_difference({*found, *self._neighbours(waiting.pop())})
+            new = set(self._neighbours(waiting.pop())) - found
             found |= new
             waiting += new
-        before = {each for one in found for each in self._together.get(one, ())}
+
+        # Dissolve the parts that these addresses belonged to.
+        before = {each for one in found for each in self._addresses_of_part.get(one, ())}
         for each in before | found:
-            self._together.pop(each, None)
+            self._addresses_of_part.pop(each, None)
             self._dirty.pop(each, None)
         self.touch(_in_order(before - found))  # these addresses no longer belong to this part
+
         addresses = tuple(_in_order(found))
         desired = self._desired(addresses)
         name = str(addresses[0])
@@ -67,7 +75,7 @@ class Parts:
                 self._set(str(each), None)
         self._set(name, desired if desired.vips else None)
         if desired.vips:
-            self._together.update(dict.fromkeys(addresses, addresses))
+            self._addresses_of_part.update(dict.fromkeys(addresses, addresses))
 
     def _set(self, name: str, desired: Desired | None) -> None:
         before = self.now.get(name)

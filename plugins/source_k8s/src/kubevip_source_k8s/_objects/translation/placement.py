@@ -1,4 +1,9 @@
-"""Decides whether this node is a candidate for an address, and builds the address's virtual IP and group. No I/O."""
+"""Decides whether this node is a candidate for an address, and builds the address's virtual IP and group. No I/O.
+
+The Kubernetes source calls `Placer.place_address` for each address that Services ask for. A group is a set of virtual
+IPs that fail over together. Most addresses share a common group. An address gets its own group if only some nodes can
+hold it, for example with externalTrafficPolicy Local, or if its Service has its own Lease.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +71,8 @@ NOT_PLACED = AddressPlacement()
 class Placer:
     """Places addresses on this node. The translator keeps the attributes, which describe the node, up to date.
 
-    :param may_hold: see `Translator`.
+    :param may_hold: returns False while a previous installation may still hold an address that has its own group. With
+        None it answers for all other addresses.
     """
 
     def __init__(
@@ -75,34 +81,36 @@ class Placer:
         self._settings = settings
         self._index = index
         self.may_hold = may_hold
-        self.subnets = Subnets()
-        self.advertising = Advertising()
-        self.ban: Ban | None = None
-        self.is_drained = False
-        self.is_last_choice = False
+        self.subnets = Subnets()  # the subnets of this node's interfaces
+        self.advertising = Advertising()  # what the address pools say about announcing their addresses
+        self.ban: Ban | None = None  # set while this node must not be a candidate for any address
+        self.is_drained = False  # whether this node should give its addresses to other nodes
+        self.is_last_choice = False  # whether this node should hold only addresses that no other node can hold
 
     def place_address(
         self, address: IPAddress, requests: Sequence[AddressRequest], knows_endpoints: Callable[[], bool]
     ) -> AddressPlacement:
         """Return the placement of an address that `requests` share.
 
-        :param requests: in order of rank; not empty.
-        :param knows_endpoints: see `Translator.knows_endpoints`.
+        :param requests: the Services' requests for the address, with the one that has priority first. Not empty.
+        :param knows_endpoints: returns whether the endpoints have been listed.
         """
         settings = self._settings
         first = requests[0]
         local = self._select_local_requests(address, requests)
         announcement = self.advertising.choose(address, requests)
-        is_alone = bool(local) or announcement.needs_own_group
+        needs_own_group = bool(local) or announcement.needs_own_group
         nodes = None
         if local:
             nodes = frozenset(node for request in local for node in self._index.find_endpoint_nodes(request) if node)
         interface = next((it.interface for it in requests if it.interface != "auto"), settings.interface)
-        if not announcement.is_here or self.ban is not None or (nodes is not None and settings.node not in nodes):
-            election = settings.local_election if announcement.is_on_segment or announcement.is_silent else ANYCAST
-            name = str(address) if is_alone else self._name_shared_group(address, interface)
+
+        lacks_endpoint = nodes is not None and settings.node not in nodes
+        if not announcement.is_here or self.ban is not None or lacks_endpoint:
+            election = settings.local_election if announcement.is_on_segment or announcement.is_unannounced else ANYCAST
+            name = str(address) if needs_own_group else self._name_shared_group(address, interface)
             return AddressPlacement(remote_group=RemoteGroup(election=election, group=name, nodes=nodes))
-        if not self.may_hold(address if is_alone else None):
+        if not self.may_hold(address if needs_own_group else None):
             return NOT_PLACED
 
         vip = VirtualIP(
@@ -114,7 +122,7 @@ class Placer:
             announcers=settings.announcers,
             places=first.places_with(GROUP),
         )
-        vip = announcement.apply(vip, self.subnets, is_alone=is_alone)
+        vip = announcement.apply(vip, self.subnets, is_alone=needs_own_group)
         if (
             BGP in vip.announcers
             and knows_endpoints()
@@ -122,11 +130,12 @@ class Placer:
         ):
             vip = as_last_choice(vip)  # another cluster may announce the same address, and have endpoints
 
+        # Choose the group: every node's, the address's own, or a shared one.
         placement = AddressPlacement(only_interfaces=announcement.interfaces)
-        if announcement.is_anycast and not is_alone:
+        if announcement.is_anycast and not needs_own_group:
             return evolve(placement, vip=evolve(vip, group=ANYCAST, moves_group=False))
         lacks_subnet = vip.interface == "auto" and self.subnets.lack(address)
-        if is_alone or first.lease is not None:
+        if needs_own_group or first.lease is not None:
             group = self._make_own_group(vip.name, first, local, announcement, lacks_subnet=lacks_subnet)
             return evolve(placement, vip=evolve(vip, group=group.name, places=first.places), group=group)
         vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
@@ -198,8 +207,8 @@ class Placer:
         """Return the name of the group for an address that needs no group of its own."""
         settings = self._settings
         suffix = f"-{interface}" if settings.has_interface_groups and interface != settings.interface else ""
-        subgroup = f"{SUBGROUP}{address.packed[-1]}" if settings.spreads else ""
-        return f"{settings.group}{suffix}{subgroup}"
+        spread_suffix = f"{SUBGROUP}{address.packed[-1]}" if settings.spreads else ""
+        return f"{settings.group}{suffix}{spread_suffix}"
 
     def _find_leases(self, first: AddressRequest) -> Iterator[LeaseName]:
         """Yield the Leases that the addresses of `first` need. Objects that may not share the address are skipped."""

@@ -1,4 +1,9 @@
-"""Decides which objects get an address when several objects ask for it. No I/O."""
+"""Decides which objects get an address when several objects ask for it. No I/O.
+
+The objects are Kubernetes Services, or entries of a ConfigMap. They may share an address if their ports differ, and if
+they are in one namespace or have the same sharing key. In a conflict, an object that already has the address in its
+status wins, and otherwise the oldest object. `rank_requesters` sorts them in that order.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Sharing:
-    """The objects that get an address (`sharers`, in order of rank), and the reason for each object that is refused."""
+    """The objects that get an address (`sharers`, highest priority first), and why each other object is refused."""
 
     sharers: tuple[Hashable, ...]
     refused: Mapping[Hashable, Problem]

@@ -1,4 +1,7 @@
-"""Keeps the desired state of this node up to date as requests, endpoints and the node itself change. No I/O.
+"""Turns Kubernetes Services into the desired state of this node: its virtual IPs and load balancers. No I/O.
+
+The Kubernetes source passes in a request (the wanted addresses and ports) for each object, which is a Service or an
+entry of a ConfigMap. It also passes in the endpoints and the state of this node. It then calls `work`, and reads `now`.
 
 Objects are isolated from each other: an invalid object is left out and gets a problem, and other objects are not
 affected. The work is incremental, because a cluster may have thousands of Services. A change recomputes only the
@@ -6,7 +9,7 @@ changed object, its addresses, and the objects that share those addresses. It pa
 
 1. For each affected address, `sharing` decides which objects get it, and `placement` builds its virtual IP.
 2. For each affected object, the translator builds the listeners and collects the problems.
-3. `parts` assembles the results into the parts of the desired state.
+3. `parts` assembles the results into parts: small pieces of the desired state, which the core compares separately.
 """
 
 from __future__ import annotations
@@ -79,7 +82,7 @@ class Translator:
     ) -> None:
         self._settings = settings
         self.announcers: tuple[Instance, ...] = ()
-        """The announcers that the source configures itself."""
+        """The announcers (plugins that attract an address's traffic, such as BGP) that the source configures itself."""
         self.knows_endpoints: Callable[[], bool] = lambda: False
         """Returns whether the endpoints have been listed. Until then, a Service may have endpoints that are unknown."""
         self.held_elsewhere: frozenset[IPAddress] = frozenset()
@@ -194,7 +197,7 @@ class Translator:
 
     @property
     def uses_bgp(self) -> bool:
-        """Whether addresses may have BGP routes. A route is demoted while its Services have no endpoints."""
+        """Whether addresses may have BGP routes. A route is less preferred while its Services have no endpoints."""
         return BGP in self._settings.announcers or bool(self._placer.advertising.peers)
 
     def needs_endpoints(self, request: AddressRequest) -> bool:
@@ -236,7 +239,7 @@ class Translator:
         return placement.remote_group if placement is not None and self._placer.may_hold(None) else None
 
     def sharers(self, address: IPAddress) -> tuple[Hashable, ...]:
-        """Return the objects that share an address, in order of rank."""
+        """Return the objects that share an address, the one with the highest priority first."""
         sharing = self._sharings.get(address)
         return sharing.sharers if sharing is not None else ()
 
