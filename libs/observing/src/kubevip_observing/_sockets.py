@@ -56,7 +56,8 @@ class Connection:
         while True:
             await wait_readable(self._socket)
             with _tried():
-                if data := self._socket.recv(most_bytes):
+                data = self._socket.recv(most_bytes)
+                if data:
                     return data
                 raise EndOfStream
 

@@ -112,7 +112,8 @@ class DhcpAgent:
     def _apply(self, network: Network, tg: TaskGroup, key: Key, request: LeaseRequest | None) -> None:
         """Start, replace or end the client of a Service. An invalid annotation leaves a running client as it is."""
         known = request.lease if request is not None else None
-        if (running := self._running.get(key)) is not None:
+        running = self._running.get(key)
+        if running is not None:
             before = running.client
             now = request if request is not None and request.uid == running.uid else None
             if now is not None and (now.refusal or now.identity == before.identity):
@@ -172,14 +173,16 @@ class DhcpAgent:
 
     def _make_condition(self, key: Key, kept: KeptService) -> JsonObject | None:
         now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
-        if (running := self._running.get(key)) is not None:
+        running = self._running.get(key)
+        if running is not None:
             return make_condition(running.client.lease, running.client.problem, now)
         if key in self._waiting:
             return make_condition(None, f"{self._config.max_leases} Services have leases; raise maxLeases", now)
         return make_condition(None, kept.request.refusal if kept.request is not None else "", now)
 
     async def _write_condition(self, key: Key) -> None:
-        if (kept := self._services.get(key)) is None:
+        kept = self._services.get(key)
+        if kept is None:
             return
         condition = self._make_condition(key, kept)
         if text(condition, "message") == kept.message:

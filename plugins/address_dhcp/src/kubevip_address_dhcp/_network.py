@@ -113,7 +113,8 @@ class Network:
                 await sleep(_READ_SECONDS)
 
     def _dispatch(self, frame: bytes) -> None:
-        if (waiting := self._waiting.get(peek_xid(frame))) is None:
+        waiting = self._waiting.get(peek_xid(frame))
+        if waiting is None:
             return
         request, cell = waiting
         try:

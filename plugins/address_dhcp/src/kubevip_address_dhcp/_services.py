@@ -78,7 +78,8 @@ def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, messag
     try:  # kube-vip lists a value for each address
         hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
         name = "loadbalancerHostname"
-        if given := _annotation(service, name):
+        given = _annotation(service, name)
+        if given:
             host_name = read_host_name(given)
             if _annotation(trusted, "hwaddr"):  # kube-vip wrote it when it took a lease, under this name
                 client_id = read_client_id(given)

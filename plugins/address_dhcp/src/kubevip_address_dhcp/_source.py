@@ -64,7 +64,8 @@ class DhcpSource:
             while True:
                 self._changed = Event()
                 addresses = {it.name: it.lease.address for it in self._clients if it.lease is not None}
-                if (desired := make_desired(self._config, addresses)) != published:
+                desired = make_desired(self._config, addresses)
+                if desired != published:
                     published = desired
                     feed.publish(desired)
                 leases = {it.identity.hardware_address: it.lease for it in self._clients}

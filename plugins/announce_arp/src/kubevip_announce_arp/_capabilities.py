@@ -28,7 +28,8 @@ def require(announcer: str, *needed: int, status: Path = _STATUS) -> None:
 
     :raises NotPermittedError: naming the missing ones.
     """
-    if missing := find_missing(*needed, status=status):
+    missing = find_missing(*needed, status=status)
+    if missing:
         raise NotPermittedError(
             f"announcer {announcer} needs {' and '.join(missing)}, which this process lacks: run as root, or grant it "
             f"(systemd: AmbientCapabilities={' '.join(missing)})"

@@ -28,7 +28,8 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
         device = outlook.devices.get(vip.name, "")
         if device:
             by_device.setdefault(device, []).append(f"{vip.address}/{vip.address.max_prefixlen}")
-            if (own := outlook.machine.device_of(vip.address)) and not outlook.machine.is_own(vip.address):
+            own = outlook.machine.device_of(vip.address)
+            if own and not outlook.machine.is_own(vip.address):
                 problems.append(
                     vip.places.problem(
                         f"{vip.address} is already on {own}; unless that is a running kubevip, {outlook.node_name} "

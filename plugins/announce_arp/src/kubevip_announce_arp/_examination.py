@@ -96,7 +96,8 @@ def _links(outlook: Outlook) -> Iterator[Finding]:
     links, _ = read_devices()
     devices = {link.name: link for link in links}
     for name in dict.fromkeys(outlook.devices.get(vip.name, "") for vip in outlook.vips):
-        if (device := devices.get(name)) is None:
+        device = devices.get(name)
+        if device is None:
             continue  # `check` says that it is missing
         if device.trouble:
             yield Finding(
@@ -117,7 +118,8 @@ def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
     for name in dict.fromkeys(outlook.devices.get(vip.name, "") for vip in outlook.vips if vip.address.version == 4):
         if not name:
             continue
-        if strict := strict_filter(name, default, sysctls):
+        strict = strict_filter(name, default, sysctls)
+        if strict:
             yield Finding(**strict._asdict())
         twin = next((it.name for it in outlook.machine.interfaces if _shares_subnet(outlook, name, it)), "")
         if not twin:

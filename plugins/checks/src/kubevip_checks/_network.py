@@ -55,7 +55,8 @@ class HttpCheck:
             self._context = None  # the next probe reloads `caFile`, which may have been rotated
             problem = _explain(error)
         else:
-            if (status := reply.status) is None:
+            status = reply.status
+            if status is None:
                 problem = _NO_ANSWER if reply.is_cut else "the answer is not HTTP"
             elif status == self._config.status or (self._config.status is None and 200 <= status <= 399):
                 return CheckResult(is_good=True)

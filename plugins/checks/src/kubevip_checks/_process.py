@@ -46,7 +46,8 @@ class ProcessCheck:
     def _find_pid(self) -> int:
         if self._config.pid_file is not None:
             return _read_pid_file(self._config.pid_file)
-        if (pid := next((pid for pid in self._found if _name_of(pid) == self._name), None)) is not None:
+        pid = next((pid for pid in self._found if _name_of(pid) == self._name), None)
+        if pid is not None:
             return pid
         self._found = [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if _name_of(pid) == self._name]
         if not self._found:

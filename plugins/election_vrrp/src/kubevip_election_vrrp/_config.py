@@ -173,7 +173,8 @@ class VrrpConfig:
             raise ValueError(f"weight: {self.weight} is not between -253 and 253")
         if not 0 <= self.startup_delay <= 3600:
             raise ValueError(f"startupDelay: expected 0s-1h, got {self.startup_delay:g} s")
-        if twice := [name for name, count in Counter(it.name.lower() for it in self.members).items() if count > 1]:
+        twice = [name for name, count in Counter(it.name.lower() for it in self.members).items() if count > 1]
+        if twice:
             raise ValueError(f"members: two are called {twice[0]}")
         if len({it.address is None for it in self.members}) > 1:
             raise ValueError("members: give all of them an address, or none")

@@ -42,7 +42,8 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
             problems.append(_problem("version 2 has no IPv6; use version 3", "version"))
         if listed and listed[0].version == 6 and config.interval_seconds > 40:
             problems.append(_problem("IPv6 needs version 3, whose interval is 40 s at most", "interval"))
-        if unknown := {it.packed for it in router.addresses} - {it.address.packed for it in vips}:
+        unknown = {it.packed for it in router.addresses} - {it.address.packed for it in vips}
+        if unknown:
             stranger = next(it for it in router.addresses if it.packed in unknown)
             problems.append(
                 _warning(f"{stranger} is no virtual IP of the group, so nobody holds it", *path, "addresses")
@@ -77,7 +78,8 @@ def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
 
 
 def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
-    if stranger := config.explain_non_member(outlook.node_name):
+    stranger = config.explain_non_member(outlook.node_name)
+    if stranger:
         yield _warning(stranger, "members")
     if config.weight and len(config.members) > 1:
         best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
@@ -93,7 +95,8 @@ def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]
 
 def _check_password(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
     key = "password" if config.password_file is None else "passwordFile"
-    if problems := outlook.try_file(key, config.password_file, lambda _: config.read_password()):
+    problems = outlook.try_file(key, config.password_file, lambda _: config.read_password())
+    if problems:
         yield from problems
     elif len(config.read_password()) > PASSWORD_BYTES:
         yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
@@ -122,7 +125,8 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
                 await port.run(
                     lambda: heard.update((source, advertisement.priority) for source, advertisement in port.receive())
                 )
-            if problems := port.problems():
+            problems = port.problems()
+            if problems:
                 findings.extend(
                     Finding(fact=it.message, consequence=it.consequence, remedy=it.remedy)
                     for it in problems

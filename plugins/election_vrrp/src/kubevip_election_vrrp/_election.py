@@ -97,13 +97,15 @@ class Vrrp:
         routers = self._config.routers_of(candidacy.group)
         if not routers:
             raise NoRouter(f"no router is for group {group!r}: add one to `routers`")
-        if other := next((it for it in self._candidates if self._config.routers_of(it) == routers), None):
+        other = next((it for it in self._candidates if self._config.routers_of(it) == routers), None)
+        if other:
             raise ElectionError(f"router {routers[0].id} elects for group {other!r}: give {group!r} one of its own")
         candidate = self._candidates[group] = Candidate(
             candidacy, self._config, self._password, self._host, self._network
         )
         candidate.is_cut_off = bool(self._gateway_problem)
-        if delay := self._config.startup_delay:  # after it, a holder gets the usual three intervals to be heard
+        delay = self._config.startup_delay
+        if delay:  # after it, a holder gets the usual three intervals to be heard
             candidate.listens_until = current_time() - read_process_age() + delay + 3 * self._config.interval_seconds
         try:
             await candidate.run(self._held_until.pop(group, -math.inf))
@@ -194,7 +196,8 @@ class Vrrp:
 
     def why_nobody_leads(self, group: str) -> str:
         """Say why this node knows no holder; see `kubevip.abc.SupportsReasons`."""
-        if (candidate := self._candidates.get(group)) is None:
+        candidate = self._candidates.get(group)
+        if candidate is None:
             return ""
         waiting = "this node waits for its startupDelay" if current_time() < candidate.listens_until else ""
         return next((problem.message for port in candidate.ports for problem in port.problems()), waiting)

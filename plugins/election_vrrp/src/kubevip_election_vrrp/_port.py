@@ -191,7 +191,8 @@ class Port:
             if is_foreign(advertisement, self.advertisement):
                 self.ignored["other router"] += 1
                 continue
-            if (mismatch := find_mismatch(packet, advertisement, self.advertisement, self.site.peers)) is None:
+            mismatch = find_mismatch(packet, advertisement, self.advertisement, self.site.peers)
+            if mismatch is None:
                 self._mismatches = {key: it for key, it in self._mismatches.items() if it.source != packet.source}
             else:
                 self._show_mismatch(mismatch, packet.source, advertisement.interval_seconds)

@@ -70,7 +70,8 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
     elif name == "auto":
         interfaces = {it.address.packed: it.interface for it in vips}
         name = machine.device_for(listed[0], interfaces.get(listed[0].packed, "auto")) if listed else ""
-    if (device := machine.interface(name)) is None:
+    device = machine.interface(name)
+    if device is None:
         lack = "no device fits; set `interface`" if router.interface == "auto" else f"{name} does not exist"
         raise NoSite(f"router {router.id}: {lack} on this machine")
     virtual = {it.address.packed for it in vips}

@@ -138,13 +138,15 @@ class CommandAnnouncer:
             if group.needs_after and not group.users:
                 group.outcome = None
                 async with self._limiter:
-                    if failure := await self._run("after", name):
+                    failure = await self._run("after", name)
+                    if failure:
                         logger.error("group %s: after: %s", name, failure)
                 group.needs_after = False
 
     async def _run(self, key: str, group: str) -> str:
         """Run the command `key` ("before" or "after") if it is configured. Return why it failed, or ""."""
-        if (words := self._config.commands.get(key)) is None:
+        words = self._config.commands.get(key)
+        if words is None:
             return ""
         addresses = " ".join(sorted(self._groups[group].addresses))
         environment = make_environment(

@@ -103,7 +103,8 @@ async def run_command(
             output = await _wait(process)
         finally:
             await _clean_up(process)
-        if status := process.returncode:
+        status = process.returncode
+        if status:
             how = f"exited with status {status}" if status > 0 else f"was ended by signal {-status}"
             hint = f"; {REMEDY}" if not is_privileged and any(it in output for it in _DENIALS) else ""
             raise CommandError(

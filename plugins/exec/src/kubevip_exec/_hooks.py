@@ -120,7 +120,8 @@ class Hooks:
         state = keepalived_state(change)
         is_new_state = state is not None and state != self._states.get(change.group)
         for name in (change.event, state) if is_new_state else (change.event,):
-            if words := config.commands.get(f"on{str(name).title()}"):
+            words = config.commands.get(f"on{str(name).title()}")
+            if words:
                 yield words
         if state is not None:
             self._states[change.group] = state

@@ -36,12 +36,14 @@ def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:
     :raises UnsafeProgramError: another user could modify the program.
     """
     try:
-        if (program := shutil.which(words[0], path=environment.get("PATH", PATH))) is None:
+        program = shutil.which(words[0], path=environment.get("PATH", PATH))
+        if program is None:
             raise CommandError(
                 f"{words[0]} is not executable" if os.path.exists(words[0]) else f"{words[0]} is missing"
             )
         _refuse_writable(Path(program).absolute())
-        if script := find_script(program, words):
+        script = find_script(program, words)
+        if script:
             _refuse_writable(script)
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from error

@@ -54,7 +54,8 @@ def read_frame(frame: Frame) -> Claim | Advert | None:
     sender = frame.fields.get("src", "")
     sender = sender[:6].hex(":") if isinstance(sender, bytes) else sender  # bytes if captured on the interface "any"
     try:
-        if arp := frame.getlayer(_l2.ARP):
+        arp = frame.getlayer(_l2.ARP)
+        if arp:
             if arp.op != _ARP_REPLY and arp.psrc != arp.pdst:
                 return Claim(time=time, address=str(ip_address(arp.pdst)), hardware_address=sender, verb="asks")
             verb: Verb = "announces" if arp.psrc == arp.pdst or frame.fields.get("dst") == _BROADCAST else "answers"

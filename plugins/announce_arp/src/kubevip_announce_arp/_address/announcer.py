@@ -370,7 +370,8 @@ class AddressAnnouncer:
 
     async def _refusal(self, vip: VirtualIP, tenure: Tenure, device: Device) -> AnnounceError | None:
         """Probe for an address. Return why this node cannot have it, or None if it is free."""
-        if (prepared := self._prepared.get(vip.address)) is not None and prepared.refusal is not None:
+        prepared = self._prepared.get(vip.address)
+        if prepared is not None and prepared.refusal is not None:
             asked_in, refusal = prepared.refusal
             prepared.refusal = None
             if asked_in is tenure:

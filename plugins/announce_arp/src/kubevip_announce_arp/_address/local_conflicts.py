@@ -126,7 +126,8 @@ class LocalConflicts:
 
         :raises AnnounceError: naming the instance and the remedy.
         """
-        if instance := (await self._searches.submit(vip.address)).get(vip.address):
+        instance = (await self._searches.submit(vip.address)).get(vip.address)
+        if instance:
             raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
                 "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "

@@ -98,6 +98,7 @@ class AddressOrder:
             except OSError as error:
                 _logger.warning("the order of this machine's addresses cannot be read: %s", error.strerror)
                 continue
-            if misplaced := find_misplaced(listed, self._is_ours):
+            misplaced = find_misplaced(listed, self._is_ours)
+            if misplaced:
                 _logger.info("moving %d addresses behind this machine's own, such as %s", len(misplaced), misplaced[0])
                 self._move_to_end(misplaced)

@@ -55,7 +55,8 @@ class StandbyWatch:
         self._has_problem |= standby_health.value != Health()
         self._watched[standby_health] = vip, device
         self._indexes.add(device.ifindex)
-        if (now := self._devices.device(device.ifindex)) is None or now.trouble:
+        now = self._devices.device(device.ifindex)
+        if now is None or now.trouble:
             self._changed.set()
         try:
             with CancelScope() as restart:

@@ -169,7 +169,8 @@ class ArpAnnouncer:
         is_forwarding = cache(is_ipv6_router)
         burst: list[Announcement] = []
         for vip, tenure in led:
-            if (segment := segment_at(self._prepared.get(vip.address, 0))) is not None:
+            segment = segment_at(self._prepared.get(vip.address, 0))
+            if segment is not None:
                 frames = _frames(vip.address, segment.device, marks_of(vip.group), is_forwarding)
                 burst.append(Announcement(vip, tenure, segment, frames))
         refused = await self._bursts.send(burst)
@@ -204,7 +205,8 @@ class ArpAnnouncer:
         :raises AnnounceError: when its interface cannot be used for that.
         """
         device, vip = await self._placed(vip)
-        if (segment := self._segments.get(device.ifindex)) is not None:
+        segment = self._segments.get(device.ifindex)
+        if segment is not None:
             await segment.catch_up()  # or the last announcements of the holder before would count as a conflict
         announced = Announced(
             vip=vip,
@@ -240,7 +242,8 @@ class ArpAnnouncer:
 
     def change_options(self, vip: VirtualIP) -> bool:
         """Apply an edited `alsoOn`; see `kubevip.abc.SupportsOptions`."""
-        if (announced := self._announced.get(vip.address)) is not None:
+        announced = self._announced.get(vip.address)
+        if announced is not None:
             device = announced.segment.device
             marks = self._marks.own(vip.group)
             self._others.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
@@ -249,7 +252,8 @@ class ArpAnnouncer:
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
         """Return the interface of a virtual IP, and the virtual IP with the scope that its address has there."""
         device = await self._devices.find(vip)
-        if problem := device.unfit_for_arp:
+        problem = device.unfit_for_arp
+        if problem:
             raise AnnounceError(f"virtual IP {vip.name}: {problem}; set its `interface`, or do not announce it by arp")
         return device, placed(vip, device)
 
@@ -292,7 +296,8 @@ class ArpAnnouncer:
         vip = announced.vip
         segment = announced.segment
         frames = self._frames_of(vip, segment)
-        if (delay := segment.delay(len(frames))) > 0:
+        delay = segment.delay(len(frames))
+        if delay > 0:
             await sleep(delay)
         if announced.is_gone:  # meanwhile; the schedule begins again when it is back
             return
@@ -359,7 +364,8 @@ class ArpAnnouncer:
     def _describe_conflict(self, announced: Announced, claim: Claim) -> str:
         """Describe the machine that claims an address too, with a remedy where one is known."""
         who = show(claim.hardware_address)
-        if own := self._devices.with_hardware_address(claim.hardware_address):
+        own = self._devices.with_hardware_address(claim.hardware_address)
+        if own:
             return (
                 f"this machine answers for it on {own} ({who}) too, which is in the same network as "
                 f"{announced.segment.device.name}: set net.ipv4.conf.all.arp_ignore=1"

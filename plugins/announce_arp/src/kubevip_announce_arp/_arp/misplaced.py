@@ -16,9 +16,11 @@ def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
     address = vip.address
     if machine.has_subnet_for(address, device):
         return ""
-    if (subnet := vip.subnet) is not None:
+    subnet = vip.subnet
+    if subnet is not None:
         others = (it.name for it in machine.interfaces if machine.has_subnet_for(address, it.name))
-        if (other := next(others, "")) == "":
+        other = next(others, "")
+        if other == "":
             return ""
         return f"{subnet} is the subnet of {other}, too, so answers leave by {other}: put {address} on {other}"
     default = machine.default_device4 if address.version == 4 else machine.default_device6

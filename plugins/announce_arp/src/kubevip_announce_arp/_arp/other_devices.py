@@ -87,12 +87,14 @@ class OtherDevices:
 
     def end(self, address: IPAddress) -> None:
         """Stop answering for an address."""
-        if (held := self._held.pop(address, None)) is not None:
+        held = self._held.pop(address, None)
+        if held is not None:
             self._move(held, ())
 
     def announce(self, address: IPAddress) -> None:
         """Announce an address once more on its further interfaces, if it has any."""
-        if (held := self._held.get(address)) is None:
+        held = self._held.get(address)
+        if held is None:
             return
         for segment in held.segments:
             device = segment.device
@@ -104,7 +106,8 @@ class OtherDevices:
         """Start on the interfaces that have appeared or come up, and stop on those that have gone or are down."""
         find = cache(self._find)
         for held in self._held.values():
-            if (devices := find(held.names)) != held.devices:
+            devices = find(held.names)
+            if devices != held.devices:
                 self._move(held, devices)
 
     def _find(self, names: tuple[str, ...]) -> tuple[Device, ...]:

@@ -88,7 +88,8 @@ class UnconfirmedTenures(Generic[ItemT]):
 
     def hold_back(self, tenure: Tenure, item: ItemT) -> bool:
         """Return whether a tenure is unconfirmed. If so, keep the item for `release`."""
-        if (confirmation := self._unconfirmed.get(tenure)) is not None:
+        confirmation = self._unconfirmed.get(tenure)
+        if confirmation is not None:
             confirmation.held_back.append(item)
         return confirmation is not None
 

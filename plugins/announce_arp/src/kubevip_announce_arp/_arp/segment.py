@@ -199,7 +199,8 @@ class Segment:
         since = -math.inf
         while True:
             await wait_readable(opened)
-            if (now := current_time()) > since + _DEFER_SECONDS:
+            now = current_time()
+            if now > since + _DEFER_SECONDS:
                 count = 0
                 since = now
             count += self._read_some(opened)

@@ -119,7 +119,8 @@ class Fence:
 
         :raises OSError: when the kernel refuses.
         """
-        if (layout := described["layout"]) not in layouts.PLACES_KEYS:
+        layout = described["layout"]
+        if layout not in layouts.PLACES_KEYS:
             return False
         groups = {name: layouts.read_group(group) for name, group in described["groups"].items()}
         self._groups.update(groups)
@@ -212,7 +213,8 @@ class Fence:
                     self._has_shared_chains = True
                     changes += self._tables.add_shared_chains()
             if packed and packed not in group.addresses:
-                if (former := self._group_of.get(packed)) is not None:
+                former = self._group_of.get(packed)
+                if former is not None:
                     former.addresses.discard(packed)
                     if packed not in new:
                         old.append((former.chains, packed))
@@ -282,7 +284,8 @@ class Fence:
                 group.addresses.discard(packed)
                 self._group_of.pop(packed, None)
                 old.append((group.chains, packed))
-        if changes := self._tables.remove_addresses(old, self._parked):
+        changes = self._tables.remove_addresses(old, self._parked)
+        if changes:
             self._commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
@@ -307,7 +310,8 @@ class Fence:
         """
         known = self._unclosed = [name for name in dict.fromkeys((*self._unclosed, *names)) if name in self._groups]
         by_own_keys = [name for name in known if self._groups[name].gate is None and self._groups[name].has_chains]
-        if led := [name for name in known if self._groups[name].gate is not None]:
+        led = [name for name in known if self._groups[name].gate is not None]
+        if led:
             self._set_gates(dict.fromkeys(led))
         self._keys.close(by_own_keys)
         self._unclosed = ()

@@ -63,7 +63,8 @@ class InetWriter(WriterSocket):
 
     def commit(self, changes: Iterable[nft.Change]) -> None:
         """See `NftablesSocket.commit`."""
-        if kept := [it for it in changes if it.family == INET]:
+        kept = [it for it in changes if it.family == INET]
+        if kept:
             super().commit(kept)
 
     def is_intact(self, sizes: Callable[[], Sizes] = dict) -> bool:

@@ -118,7 +118,8 @@ class Devices:
         changes: list[AddressEvent | Device] = []
         is_urgent = link_events.discard_waiting()
         for chunk in range(_MAX_CHUNKS):
-            if (received := self._receive(opened)) is None:
+            received = self._receive(opened)
+            if received is None:
                 return None
             changes += filter(self.apply_event, received)
             if len(received) < _READS:
@@ -199,7 +200,8 @@ class Devices:
         :raises AnnounceError: when there is none, it is a member of a bridge or bond, or the address is a subnet's
             broadcast address.
         """
-        if broadcasts := self.machine().broadcast_on(vip.address):
+        broadcasts = self.machine().broadcast_on(vip.address)
+        if broadcasts:
             raise AnnounceError(
                 f"virtual IP {vip.name}: {vip.address} is the broadcast address of the subnet of {broadcasts}; choose "
                 "another one"

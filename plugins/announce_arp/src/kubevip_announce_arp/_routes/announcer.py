@@ -100,7 +100,8 @@ class VirtualRoutes:
 
     def change_options(self, vip: VirtualIP) -> bool:
         """Take edited routes, which the next repair applies; see `kubevip.abc.SupportsOptions`."""
-        if (holding := self._holdings.get(vip.name)) is not None:
+        holding = self._holdings.get(vip.name)
+        if holding is not None:
             routes = _routes_of(vip)
             self._update_cleanup(routes)
             self._holdings[vip.name] = holding._replace(routes=routes)
@@ -155,7 +156,8 @@ class VirtualRoutes:
     async def _delete(self, routes: Iterable[Route]) -> None:
         with CancelScope(shield=True):  # bounded by the timeout of the socket
             async with self._lock:
-                if unheld := [it for it in routes if self._held[it] <= 0]:
+                unheld = [it for it in routes if self._held[it] <= 0]
+                if unheld:
                     await to_thread.run_sync(kernel.delete_routes, unheld, limiter=self._limiter)
 
 

@@ -142,7 +142,8 @@ class HeldGroups:
         group = tenure.group
         held = self._groups.get(group)
         if held is None or held.tenure is not tenure:
-            if (before := held) is not None:
+            before = held
+            if before is not None:
                 self._wake_groups((group,))
                 self._forget(before)
             held = self._groups[group] = self._awake[group] = self._follow(tenure)
@@ -155,7 +156,8 @@ class HeldGroups:
 
     def leave(self, tenure: Tenure) -> None:
         """Count one address less in a tenure."""
-        if (held := self._of(tenure)) is not None:
+        held = self._of(tenure)
+        if held is not None:
             held.users -= 1
             if not held.users:
                 self._wake_groups((tenure.group,))

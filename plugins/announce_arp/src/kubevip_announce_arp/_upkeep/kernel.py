@@ -200,7 +200,8 @@ class Kernel:
         installs = fence.installs
         restores = fence.restores
         try:
-            if (now := time.monotonic()) >= self._next_check:
+            now = time.monotonic()
+            if now >= self._next_check:
                 self._next_check = now + CHECK_SECONDS / 2  # half, or a slightly early call would skip the check
                 fence.check()
             renewal = fence.renew(until)

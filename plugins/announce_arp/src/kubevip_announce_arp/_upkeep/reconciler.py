@@ -206,7 +206,8 @@ class AddressReconciler:
 
     def abandon(self, vip: VirtualIP) -> None:
         """Queue the removal of an address that is still ADDING, because no task will enter `announce` for it."""
-        if (held := self.find_adding(vip.address)) is not None and held.vip == vip:
+        held = self.find_adding(vip.address)
+        if held is not None and held.vip == vip:
             self._queue_removal(held)
             self._jobs.wake()
 

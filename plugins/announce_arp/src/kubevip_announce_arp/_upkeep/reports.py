@@ -126,7 +126,8 @@ class HealthReports:
     def report_changes(self, before: SharedProblems, put: Iterable[Held]) -> None:
         """Report the health of the addresses in `put`, and of all addresses if a shared problem has changed."""
         now = self.shared_problems()
-        if shut := now.shut - before.shut:
+        shut = now.shut - before.shut
+        if shut:
             _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
         for held in put:
             self.report(held)
