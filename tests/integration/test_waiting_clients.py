@@ -133,7 +133,7 @@ async def test_connection_that_may_live_gets_no_fin(has_parked, sent, monkeypatc
     monkeypatch.setattr(clients, "tickle", lambda connections, kinds: seen.update(kinds))
     monkeypatch.setattr(clients, "REPEAT_SECONDS", (0.01,))
     notes.heard["n2"] = {"connections": {VIPS[4].packed + bytes(8)}}
-    await clients.ClientList(notes, list, bool, lambda: has_parked)._tell({VIPS[4].packed: make_tenure()})
+    await clients.ClientList(notes, list, bool, lambda: has_parked)._tickle_clients({VIPS[4].packed: make_tenure()})
     assert seen == sent
 
 

@@ -1,4 +1,9 @@
-"""Describes the announcers' actions for `kubevip check` and `kubevip plan`, and warns of faults."""
+"""Describes for `kubevip check` and `kubevip plan` how this node would assign and announce its virtual IPs.
+
+Each function returns the lines to print and the warnings for one plugin, and changes nothing. Its `Outlook` argument
+has the facts to work from: the configured virtual IPs, this machine's interfaces, and the interface of each address.
+"Fenced" means that nftables rules block the address when this node's lease expires.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +33,11 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
         device = outlook.devices.get(vip.name, "")
         if device:
             by_device.setdefault(device, []).append(f"{vip.address}/{vip.address.max_prefixlen}")
-            own = outlook.machine.device_of(vip.address)
-            if own and not outlook.machine.is_own(vip.address):
+            current = outlook.machine.device_of(vip.address)
+            if current and not outlook.machine.is_own(vip.address):
                 problems.append(
                     vip.places.problem(
-                        f"{vip.address} is already on {own}; unless that is a running kubevip, {outlook.node_name} "
+                        f"{vip.address} is already on {current}; unless that is a running kubevip, {outlook.node_name} "
                         f"cannot hold {vip.name}",
                         "address",
                         severity=Severity.WARNING,
@@ -45,6 +50,7 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
             message = f"{vip.interface} does not exist on this machine"
         message += f"; {outlook.node_name} will not stand for {vip.group}"
         problems.append(vip.places.problem(message, "interface", severity=Severity.WARNING))
+
     lifetime = int(config.lifetime)
     fence = "fenced"
     if config.fence is FencePolicy.OFF:
@@ -77,10 +83,11 @@ def describe_virtual_routes(config: VirtualRoutesConfig, outlook: Outlook) -> De
     lines: list[str] = []
     problems: list[Problem] = []
     for vip in outlook.vips:
-        for route in (it for own in vip.options.values() if isinstance(own, VirtualRoutesOptions) for it in own.routes):
+        options = [it for it in vip.options.values() if isinstance(it, VirtualRoutesOptions)]
+        for route in (route for it in options for route in it.routes):
             words = {"via": route.via, "dev": route.interface, "src": route.source}
-            way = " ".join(f"{word} {value}" for word, value in words.items() if value) or route.type
-            lines.append(f"route {route.to} {way}, with {vip.address}")
+            next_hop = " ".join(f"{word} {value}" for word, value in words.items() if value) or route.type
+            lines.append(f"route {route.to} {next_hop}, with {vip.address}")
             if route.interface is not None and outlook.machine.interface(route.interface) is None:
                 message = f"{outlook.node_name} has no interface {route.interface}, so it gets no route to {route.to}"
                 problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))

@@ -1,4 +1,9 @@
-"""Checks the capabilities, links and kernel settings that the announcers need, for `kubevip doctor`."""
+"""The checks of `kubevip doctor` for assigning and announcing virtual IPs: capabilities, links, sysctls, duplicates.
+
+Each check returns `Finding`s; a finding with a consequence is a problem. The `Outlook` argument has the facts to work
+from: the configured virtual IPs, this machine's interfaces, and the status of the daemon if one runs. The fence is the
+set of nftables rules that block a virtual IP when this node's lease expires.
+"""
 
 from __future__ import annotations
 
@@ -31,18 +36,19 @@ ANSWER_SECONDS = 0.4
 #: The maximum number of addresses to probe for. If there are thousands, the first few are a sufficient sample.
 MAX_PROBED = 20
 _UNFENCED = "a process that hangs keeps its addresses for seconds, beside its successor's"
-_LOST = "clients reach one or the other, by chance"
+_DUPLICATE_CONSEQUENCE = "clients reach one or the other, by chance"
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
     """Check the interfaces of the addresses. Also check capabilities and fence, unless a daemon reports them."""
-    findings = list(_links(outlook))
+    findings = list(_check_links(outlook))
     if outlook.status is None:
         lacking = list(_check_capability(CAP_NET_ADMIN))
         findings += lacking
         if config.fence is not FencePolicy.OFF and not lacking:
-            # Packets renew it.
-            findings += [*_check_capability(CAP_NET_RAW, _UNFENCED)] or [await to_thread.run_sync(_fence)]
+            # The fence needs raw sockets, because control packets renew it.
+            lacking = list(_check_capability(CAP_NET_RAW, _UNFENCED))
+            findings += lacking or [await to_thread.run_sync(_fence)]
     return findings
 
 
@@ -56,7 +62,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     for vip in outlook.vips[:MAX_PROBED]:
         device = outlook.devices.get(vip.name, "")
         if len(hardware.get(device, b"")) == 6:
-            findings += await _duplicates(vip, device, hardware[device], outlook)
+            findings += await _find_duplicates(vip, device, hardware[device], outlook)
     return findings
 
 
@@ -76,6 +82,7 @@ def _check_capability(
 
 
 def _fence() -> Finding:
+    """Check that the kernel has all nf_tables features that the fence needs."""
     try:
         with NftablesSocket() as netlink:
             netlink.tables(INET)
@@ -92,7 +99,7 @@ def _fence() -> Finding:
     return Finding(fact="the kernel has nf_tables, so the fence blocks the addresses of a process that hangs")
 
 
-def _links(outlook: Outlook) -> Iterator[Finding]:
+def _check_links(outlook: Outlook) -> Iterator[Finding]:
     links, _ = read_devices()
     devices = {link.name: link for link in links}
     for name in dict.fromkeys(outlook.devices.get(vip.name, "") for vip in outlook.vips):
@@ -121,23 +128,28 @@ def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
         strict = strict_filter(name, default, sysctls)
         if strict:
             yield Finding(**strict._asdict())
-        twin = next((it.name for it in outlook.machine.interfaces if _shares_subnet(outlook, name, it)), "")
-        if not twin:
+        sibling = next((it.name for it in outlook.machine.interfaces if _shares_subnet(outlook, name, it)), "")
+        if not sibling:
             continue
         for key, wanted, consequence in (
-            ("arp_ignore", 1, f"{twin} answers for the addresses on {name} as well, with its own hardware address"),
-            ("arp_announce", 2, f"{twin} asks its neighbours in the name of an address on {name}, and they believe it"),
+            ("arp_ignore", 1, f"{sibling} answers for the addresses on {name} as well, with its own hardware address"),
+            (
+                "arp_announce",
+                2,
+                f"{sibling} asks its neighbours in the name of an address on {name}, and they believe it",
+            ),
         ):
             value = setting(name, key, sysctls)
             if value < wanted:
                 yield Finding(
-                    fact=f"{name} and {twin} are in one subnet, and {key} is {value}",
+                    fact=f"{name} and {sibling} are in one subnet, and {key} is {value}",
                     consequence=consequence,
                     remedy=f"sysctl -w net.ipv4.conf.all.{key}={wanted}",
                 )
 
 
 def _shares_subnet(outlook: Outlook, name: str, other: Interface) -> bool:
+    """Return whether `other` is a second working interface in an IPv4 subnet of the interface `name`."""
     device = outlook.machine.interface(name)
     if device is None or other.name == name or not other.is_up:
         return False
@@ -148,7 +160,8 @@ def _shares_subnet(outlook: Outlook, name: str, other: Interface) -> bool:
     )
 
 
-async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outlook: Outlook) -> Sequence[Finding]:
+async def _find_duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outlook: Outlook) -> Sequence[Finding]:
+    """Probe for a virtual IP, and compare the machines that answer with the holder that the daemon knows."""
     try:
         answers = await _ask(vip.address, device, hardware_address)
     except OSError as error:
@@ -157,7 +170,11 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
     holder = next((it.holder for it in read_status(outlook.status).vips if it.name == vip.name), None)
     move = "give one of the machines another address"
     if len(answers) > 1:
-        return [Finding(fact=f"{vip.address} is on several machines: {who}", consequence=_LOST, remedy=move)]
+        return [
+            Finding(
+                fact=f"{vip.address} is on several machines: {who}", consequence=_DUPLICATE_CONSEQUENCE, remedy=move
+            )
+        ]
     if not answers:
         return [Finding(fact=f"no other machine answers for {vip.address}")]
     if outlook.status is not None and not holder:
@@ -169,7 +186,13 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
             )
         ]
     if holder == outlook.node_name:
-        return [Finding(fact=f"another machine answers for {vip.address}: {who}", consequence=_LOST, remedy=move)]
+        return [
+            Finding(
+                fact=f"another machine answers for {vip.address}: {who}",
+                consequence=_DUPLICATE_CONSEQUENCE,
+                remedy=move,
+            )
+        ]
     return [
         Finding(fact=f"{vip.address} is answered for by {who}, which has to be {holder or 'the node that holds it'}")
     ]

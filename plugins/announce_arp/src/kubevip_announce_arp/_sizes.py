@@ -1,4 +1,8 @@
-"""How many addresses the announcers handle at once, so that neither the election nor the fence waits for them."""
+"""Batch sizes for assigning and announcing thousands of virtual IPs.
+
+Work is split into batches so that it never delays the election, or the renewal of the fence (the nftables rules that
+block a virtual IP when its lease expires).
+"""
 
 #: Up to this many addresses, each address gets its own log lines.
 FEW = 4

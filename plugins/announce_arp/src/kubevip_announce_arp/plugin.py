@@ -1,4 +1,13 @@
-"""The announcers "address" (assigns addresses, behind a fence), "arp" (gratuitous ARP, NDP) and "virtual-routes"."""
+"""Registers three announcers: plugins that make the network send a virtual IP's traffic to the node that holds it.
+
+- "address" assigns the address to an interface. Its fence (nftables rules) blocks the address when the lease expires.
+- "arp" tells the neighbours by gratuitous ARP or neighbour advertisements.
+- "virtual-routes" adds routes while the node holds the address.
+
+Each `Provider` gives kubevip's core the configuration class of one announcer, and its functions for the daemon
+(`open`), `kubevip check` (`describe`) and `kubevip doctor` (`examine`). The functions import their modules late, so
+that listing the plugins is fast.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,15 @@
-"""The announcer "address": virtual IPs on interfaces, behind a fence, for as long as their tenure lasts.
+"""The announcer "address": the plugin that assigns a virtual IP to a network interface while this node holds it.
+
+A tenure is one unbroken period in which this node holds a group of virtual IPs. The fence is a set of nftables rules
+that block a virtual IP outside of a tenure. The core of kubevip calls the announcer in this order:
+
+1. `prepare`, on every node that could hold the address: puts the address into the closed fence.
+2. `raise_all`, when a tenure begins: assigns many addresses in one batch.
+3. `announce`, in one task for each address: keeps the address assigned, and removes it when the task leaves.
+4. `silence_all`, when tenures end: closes the fence for all their addresses at once.
 
 This module decides *whether* an address may be added: it must have no other owner, on this machine or on the network.
-The reconciler then adds, renews and removes it. `_upkeep/reconciler.py` explains the states of an address.
+The reconciler (`_upkeep/reconciler.py`) then adds, renews and removes the address.
 """
 
 from __future__ import annotations
@@ -57,7 +65,7 @@ _logger = logging.getLogger("kubevip.address")
 
 _FIRST_PAUSE_SECONDS = 0.01
 _ADD_SECONDS = 1.0  # how long to retry adding an address whose attempts keep being late
-_ASK_AGAIN_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
+_MAX_PROBE_PAUSE_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
 _ADOPTION_SECONDS = 30.0  # an adopted address is removed after this time, unless this node holds it
 
 
@@ -67,7 +75,8 @@ class AddressAnnouncer:
     :param reconciler: adds, renews and removes the addresses; `run` runs it.
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
     :param find_instances: as in `LocalConflicts`.
-    :param silenced: addresses that the previous process fenced, and that are still parked on this machine.
+    :param silenced: addresses that the previous process fenced, and that another program keeps on this machine
+        (see `parked.py`).
     :param left: addresses that the previous process had.
     :param tells_clients: whether to list connections for the next holder, and to notify the clients of the previous
         holder (see `clients.py`).
@@ -109,8 +118,8 @@ class AddressAnnouncer:
     def status(self) -> Mapping[str, object]:
         """Return the fence's state, the addresses with no known holder, and how many connections other nodes listed."""
         unheard = self._conflict_probe.unheard() if self._conflict_probe is not None else ()
-        now = self._reconciler.fence
-        fence = {"fence": str(now), "unfenced": now.problem, "late_renewals": now.late_renewals}
+        state = self._reconciler.fence
+        fence = {"fence": str(state), "unfenced": state.problem, "late_renewals": state.late_renewals}
         return {**fence, "unheard": unheard, "listed_connections": self._clients.count_heard()}
 
     @property
@@ -144,7 +153,10 @@ class AddressAnnouncer:
         self._is_stopping = True
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
-        """Return the addresses of a group that another member answers for; see `kubevip.abc.SupportsRequests`."""
+        """Answer "look", which asks after a `kubevip move` whether the new holder answers for a group's addresses.
+
+        See `kubevip.abc.SupportsRequests` and `ConflictProbe.poll_holders`.
+        """
         if verb != "look" or self._conflict_probe is None:
             raise AnnounceError(f"unknown request {verb!r}")
         return await self._conflict_probe.poll_holders(self._standby.working(str(args.get("group"))))
@@ -193,7 +205,7 @@ class AddressAnnouncer:
             )
             fencing = self._reconciler.fence_members.fencing(place.fence_member)
             with following, self._parked.watching(vip.address), fencing as fenced:
-                if self._local_conflicts.has_other_instances:  # one may have begun to fence it at the same time
+                if self._local_conflicts.has_other_instances:  # another may have begun to fence it just now
                     await fenced.wait()
                     await self._local_conflicts.refuse_if_in_other_instance(vip)
                 self._reconciler.kernel.prepare(vip.address, device)
@@ -219,7 +231,7 @@ class AddressAnnouncer:
             vip = placed(vip, device)
             self._local_conflicts.refuse_if_on_interface(vip)
             await self._probe_network(vip, tenure, device, report)
-            held = self._wanted(vip, tenure, device)
+            held = self._make_held(vip, tenure, device)
         was_entered = False
         try:
             if held.problem:
@@ -231,53 +243,62 @@ class AddressAnnouncer:
             was_entered = True
             yield
         finally:
-            with CancelScope(shield=True):  # bounded: by a second, without a fence by the address's lifetime
+            # This takes at most a second, or without a fence at most the address's lifetime.
+            with CancelScope(shield=True):
                 await self.lost.end_leaving(self._reconciler.holds)
                 await self._reconciler.withdraw(held)
-            if held.problem:  # it is fenced, and its lifetime runs out
+            if held.problem:  # the fence blocks the address until its lifetime runs out
                 _logger.error("not withdrawn vip=%s address=%s: %s", vip.name, vip.address, held.problem)
             elif was_entered:
                 self._log("withdrawn vip=%s address=%s device=%s", vip.name, vip.address, held.place.device)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Add all addresses that are free; see `kubevip.abc.SupportsBatches`.
+        """Assign all free addresses of `led`, and return their names; see `kubevip.abc.SupportsBatches`.
 
-        Addresses that need probes are left out the first time.
+        The first call in a tenure skips the addresses that need probes, so that they do not delay the other addresses.
+
+        :param led: the virtual IPs that this node has just won, each with its tenure.
         """
         free = list[_Addition]()
-        to_ask = list[_Addition]()
+        to_probe = list[_Addition]()
         for vip, tenure in led:
             prepared = self._prepared.get(vip.address)
-            if prepared is None or (device := self._devices.device(prepared.place.index)) is None or device.trouble:
+            if prepared is None:
+                continue
+            device = self._devices.device(prepared.place.index)
+            if device is None or device.trouble:
                 continue
             if self._conflict_probe is None or not self._conflict_probe.needs_probe(vip, tenure, device):
                 free.append((vip, tenure, device, prepared))
             elif prepared.deferred_in is not tenure:
                 prepared.deferred_in = tenure
             elif self._is_free(vip):
-                to_ask.append((vip, tenure, device, prepared))
-        if to_ask and self._conflict_probe is not None:
-            refused = await self._conflict_probe.ask((vip, tenure, device) for vip, tenure, device, _ in to_ask)
-            for vip, tenure, device, prepared in to_ask:
+                to_probe.append((vip, tenure, device, prepared))
+
+        if to_probe and self._conflict_probe is not None:
+            refused = await self._conflict_probe.ask((vip, tenure, device) for vip, tenure, device, _ in to_probe)
+            for vip, tenure, device, prepared in to_probe:
                 if vip.address in refused:
                     prepared.refusal = tenure, refused[vip.address]
                 else:
                     free.append((vip, tenure, device, prepared))
-        raised: set[str] = set()
+
+        added: set[str] = set()
         while free:
             async with self._adding:
-                some = free[:BATCH]
+                batch = free[:BATCH]
                 free = free[BATCH:]
-                raised.update(await self._add_free(some))
-            if to_ask and self._conflict_probe is not None:  # otherwise a lapse of the lease now would cause new probes
-                for address in [vip.address for vip, *_ in some if vip.name in raised]:
+                added.update(await self._add_free(batch))
+            # Record the addresses now. Otherwise a lease that expires at this moment would cause new probes.
+            if to_probe and self._conflict_probe is not None:
+                for address in [vip.address for vip, *_ in batch if vip.name in added]:
                     self._conflict_probe.record_announcement(address)
-        return raised
+        return added
 
     async def _add_free(self, free: Sequence[_Addition]) -> Collection[str]:
         """Add the addresses that are still wanted, and that no other program on this machine has."""
         batch = [
-            self._wanted(vip, tenure, device, prepared.place)
+            self._make_held(vip, tenure, device, prepared.place)
             for vip, tenure, device, prepared in free
             if self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
@@ -310,8 +331,8 @@ class AddressAnnouncer:
             raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
         self._log("raised vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group)
 
-    def _wanted(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Placement | None = None) -> Held:
-        """Return a new `Held` for the reconciler.
+    def _make_held(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Placement | None = None) -> Held:
+        """Return a new `Held`, which is the reconciler's record of one address in one tenure.
 
         :param place: the placement that `prepare` computed; it is reused if it is still correct.
         """
@@ -330,8 +351,9 @@ class AddressAnnouncer:
         The addresses stay assigned until each task leaves `announce`, so that their connections can still be reset.
         Without a fence they are removed now.
         """
-        given = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}  # an expired one may come back
-        leaving = self._reconciler.list_held(given) if given else ()
+        # After an expired tenure the address may come back to this node, so its connections are kept for now.
+        given_away = {it for it in tenures if self._is_stopping or it.remaining_seconds > 0}
+        leaving = self._reconciler.list_held(given_away) if given_away else ()
         is_silent = await self._reconciler.silence(tenures)
         self.lost.leaving.extend(leaving)
         return is_silent
@@ -352,14 +374,16 @@ class AddressAnnouncer:
             await in_use.wait_until_free(vip, tenure, device)
             report(Health())
             return
-        pauses = Backoff(_FIRST_PAUSE_SECONDS, _ASK_AGAIN_SECONDS)
+        pauses = Backoff(_FIRST_PAUSE_SECONDS, _MAX_PROBE_PAUSE_SECONDS)
         is_reported = False
         while refusal := await self._refusal(vip, tenure, device):
             if not (tenure.needs_probes and isinstance(refusal, AddressInUse)):
                 if in_use is not None and isinstance(refusal, AddressInUse):
                     in_use.note(vip.address, tenure, refusal)
                 raise refusal
-            if not is_reported and pauses.next_seconds >= _ASK_AGAIN_SECONDS:  # a preempted holder has let go by now
+            if (
+                not is_reported and pauses.next_seconds >= _MAX_PROBE_PAUSE_SECONDS
+            ):  # a preempted holder has stopped by now
                 is_reported = True
                 reason = f"{refusal}. If that is a peer: a firewall or its settings keep it from this election"
                 _logger.warning("%s", reason)
@@ -381,6 +405,7 @@ class AddressAnnouncer:
         return (await self._conflict_probe.ask([(vip, tenure, device)])).get(vip.address)
 
     def _log(self, message: str, *arguments: object) -> None:
+        """Log a line about one address, at the level DEBUG if many addresses would flood the log."""
         _logger.log(logging.DEBUG if len(self._prepared) > FEW else logging.INFO, message, *arguments)
 
     def _is_free(self, vip: VirtualIP) -> bool:

@@ -1,9 +1,9 @@
-"""Notifies the clients of an address's previous holder that their connections are gone, even if that holder died.
+"""Tells TCP clients after a failover that their connections are gone, even if the previous holder died.
 
-A holder periodically lists the connections to its addresses. Its election copies the list to the nodes that could take
-over (`kubevip.Notes`). The next holder sends each listed client a TCP "tickle", which leads to a reset of a dead
-connection (`kubevip_netfilter.segments`). An outdated list is harmless, because a live connection ignores a tickle. So
-a failover never waits for the list.
+The holder (the node that has a virtual IP) periodically lists the connections to its addresses. The election copies
+that list to the nodes that could take over (`kubevip.Notes`). The next holder sends each listed client a "tickle": a
+TCP segment that makes the client answer, so that the kernel resets the dead connection (`kubevip_netfilter.segments`).
+An outdated list is harmless, because a live connection ignores a tickle. So a failover never waits for the list.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ FIRST_SECONDS = 0.1
 class ClientList:
     """Publishes the list of this node's connections, and tickles the clients that other nodes have listed.
 
-    :param held: returns the addresses that are up here.
+    :param held: returns the addresses that this node holds.
     :param has_ipvs: returns whether kube-proxy may serve addresses by IPVS.
     :param has_parked: returns whether an address is on every node, so that its connections may outlive a move.
     """
@@ -58,6 +58,7 @@ class ClientList:
         self._has_ipvs = has_ipvs
         self._has_parked = has_parked
         self._added: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
+        # The packed addresses that were already tickled in each tenure (one period as the holder).
         self._tickled: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
         self._has_added = Event()
         self._limiter = CapacityLimiter(1)
@@ -67,7 +68,7 @@ class ClientList:
         return sum(len(topics.get(TOPIC, ())) for topics in self._notes.heard.values())
 
     def note_added(self, address: IPAddress, tenure: Tenure) -> None:
-        """Tickle the listed clients of an address soon, once for each tenure. Cheap: a failover calls it."""
+        """Tickle the listed clients of an address soon, once each time that this node becomes its holder."""
         if self._notes.heard:
             self._added.append((address, tenure))
             self._has_added.set()
@@ -82,17 +83,18 @@ class ClientList:
                 noted = self._added
                 self._added = []
                 self._has_added = Event()
-                raised = {it.packed: tenure for it, tenure in noted if it.packed not in self._tickled.get(tenure, ())}
-                for address, tenure in raised.items():
+                tenures = {it.packed: tenure for it, tenure in noted if it.packed not in self._tickled.get(tenure, ())}
+                for address, tenure in tenures.items():
                     self._tickled.setdefault(tenure, set()).add(address)
-                if raised:
-                    tg.start_soon(self._tell, raised)
+                if tenures:
+                    tg.start_soon(self._tickle_clients, tenures)
 
     async def _keep_listing(self) -> None:
+        """Publish the list of this node's connections periodically, until cancelled."""
         limiter = CapacityLimiter(1)
         took = 0.0
         listed = frozenset[bytes]()
-        held_at: dict[bytes, float] = {}
+        held_at: dict[bytes, float] = {}  # when this node last held each address
         while True:
             await sleep(max(LIST_SECONDS, LIST_PAUSE * took))
             now = current_time()
@@ -103,18 +105,19 @@ class ClientList:
                 listed, took = await in_background(work, limiter)
                 self._notes.write(TOPIC, listed)
 
-    async def _tell(self, raised: Mapping[bytes, Tenure]) -> None:
-        listed = await in_background(partial(_select, self._notes.read(TOPIC), raised), self._limiter)
+    async def _tickle_clients(self, tenures: Mapping[bytes, Tenure]) -> None:
+        """Tickle the listed clients of these packed addresses several times, while this node still holds them."""
+        listed = await in_background(partial(_select, self._notes.read(TOPIC), tenures), self._limiter)
         if not listed:
             return
         _logger.info("telling the clients of %d connections that their holder is gone", len(listed))
         offset = current_time() - time.monotonic()
         for pause in (0.0, *REPEAT_SECONDS):
             await sleep(pause)
-            # Most clients answer the first kind. Lenient connection tracking would treat the second kind as the end of
-            # a live connection.
+            # FOR_CLIENTS has two kinds of tickle, and most clients answer the first. Lenient connection tracking would
+            # treat the second kind as the end of a live connection.
             kinds = FOR_CLIENTS if pause and not self._has_parked() else FOR_CLIENTS[:1]
-            due = (it for it in listed if raised[split_ends(it)[0]].valid_until > time.monotonic() + offset)
+            due = (it for it in listed if tenures[split_ends(it)[0]].valid_until > time.monotonic() + offset)
             try:
                 await in_background(partial(tickle, due, kinds), self._limiter)
             except OSError as error:
@@ -125,7 +128,10 @@ class ClientList:
 def _list(
     held: Collection[bytes], before: Iterable[bytes], lingering: Collection[bytes], *, has_ipvs: bool
 ) -> tuple[frozenset[bytes], float]:
-    """Return the new list, and the CPU time that listing took, in seconds."""
+    """Return the new list of connections, and the CPU time that listing took, in seconds.
+
+    :param lingering: addresses that moved away recently. Their connections are copied from `before`, the last list.
+    """
     began = time.thread_time()
     kept = _select(before, lingering) if lingering else []
     listed = list_connections(held, Notes.MOST_RECORDS - len(kept), has_ipvs=has_ipvs) if held else frozenset[bytes]()
@@ -133,5 +139,5 @@ def _list(
 
 
 def _select(connections: Iterable[bytes], addresses: Collection[bytes]) -> list[bytes]:
-    """Return the connections to `addresses`. Records of an unknown size are ignored."""
+    """Return the connections to `addresses`. A record has 12 bytes for IPv4 or 36 for IPv6; others are ignored."""
     return [it for it in connections if len(it) in (12, 36) and split_ends(it)[0] in addresses]

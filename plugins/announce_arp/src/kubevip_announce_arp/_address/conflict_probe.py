@@ -1,7 +1,8 @@
 """Checks by ARP or NDP probes whether another machine has an address, before this node claims it (RFC 5227 2.1).
 
-Waiting for answers would slow down every failover. So a standby node learns in advance who holds the address, from the
-marks that kubevip adds to its announcements (`_arp/marks.py`):
+Waiting for answers would slow down every failover. So a standby node learns in advance who holds the address. It
+reads the marks: a few bytes that kubevip appends to its announcements to identify the sender (`_arp/marks.py`). A
+"member" is a node that takes part in the same election as this node.
 
 | who announced the address last | probes before the claim |
 |---|---|
@@ -10,8 +11,9 @@ marks that kubevip adds to its announcements (`_arp/marks.py`):
 | another cluster, after a member did | two quick probes |
 | nobody, or never a member | all configured probes |
 
-A tenure that `needs_probes` sends the two quick probes, whoever announced the address last. The exception is a tenure
-that `is_vacant`: if another member announced the address last, that member has released it, and no probe is sent.
+Some elections cannot rule out a second holder, and set `Tenure.needs_probes` (a tenure is one period as the holder).
+The node then sends the two quick probes, whoever announced the address last. The exception is `Tenure.is_vacant`: if
+another member announced the address last, that member has released it, and no probe is sent.
 
 When a node goes on standby for an address, it sends one probe with its mark. A holder that runs kubevip answers by
 announcing the address again. The election's leader and term prove nothing, because the previous leader may have found
@@ -67,8 +69,8 @@ _POLL_SECONDS = 0.2
 class ConflictProbe:
     """Remembers which addresses were announced before, and probes for the rest. In the event-loop thread only.
 
-    :param tasks: the instance's task group, which reads the sockets.
-    :param recorded: the addresses that were announced at some time, as the record has them.
+    :param tasks: the announcer's task group, which reads the sockets.
+    :param recorded: the addresses that were announced at some time, as stored on disk.
     """
 
     def __init__(self, config: AddressConfig, host: Host, tasks: TaskGroup, recorded: frozenset[str]) -> None:
@@ -83,10 +85,10 @@ class ConflictProbe:
         )
         self._followed: dict[IPAddress, Counter[str]] = {}  # the groups that this node stands by for
         self._holders: dict[str, Sender] = {}  # by group: whether its holder is certainly or possibly a member
-        self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
-        self._to_ask: dict[IPAddress, tuple[str, Device]] = {}
-        self._asked: dict[IPAddress, Probe] = {}
-        self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
+        self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group: the interface of each address
+        self._to_ask: dict[IPAddress, tuple[str, Device]] = {}  # queued standby probes: group and interface
+        self._asked: dict[IPAddress, Probe] = {}  # the probes that `ask` is running now
+        self._announced_by: dict[IPAddress, bytes] = {}  # the MAC address of the other member that announced it last
         self._listeners: list[Callable[[Claim], None]] = []
         self._has_probes = Event()
         self._sending = Lock(fast_acquire=True)
@@ -112,7 +114,7 @@ class ConflictProbe:
         if not device.unfit_for_arp:
             try:
                 self._segments.opened(device)
-            except OSError as error:  # a probe reports that, if one is needed
+            except OSError as error:  # `ask` reports the error if a probe is needed
                 _logger.debug("device=%s: no raw socket: %s", device.name, error)
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
@@ -127,7 +129,7 @@ class ConflictProbe:
                 others.pop(vip.address, None)
                 if not others:
                     del self._standing_by[vip.group]
-            if not +groups:
+            if not +groups:  # no group follows the address any more
                 self._followed.pop(vip.address, None)
                 self._announced_by.pop(vip.address, None)
 
@@ -181,7 +183,7 @@ class ConflictProbe:
                     del self._asked[address]
         free = [each.vip for each in asked.values() if each.refusal is None]
         if free:
-            level = logging.INFO if len(free) == 1 else logging.DEBUG  # many come in parts, which the core sums up
+            level = logging.INFO if len(free) == 1 else logging.DEBUG  # the core logs a summary of many
             _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
 
@@ -227,7 +229,7 @@ class ConflictProbe:
         return {vip.name: address in answered for address, vip in asked.items()}
 
     async def run(self) -> None:
-        """Record the announced addresses, and ask for the addresses on standby, until cancelled; saves at the end."""
+        """Store the announced addresses on disk, and send the probes of a standby node, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._ask_holders)
             await self._known.run()
@@ -245,7 +247,7 @@ class ConflictProbe:
                 frame = probe(address, device.hardware_address, mark=self._marks.own(group)[-1])
                 try:
                     self._segments.opened(device).send(address, frame)
-                except OSError as error:  # then the claim takes longer
+                except OSError as error:  # harmless: a failover then needs more probes
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
                 asked += 1
                 if asked % ASKED_AT_ONCE == 0:
@@ -253,6 +255,7 @@ class ConflictProbe:
             self._has_probes = Event()
 
     def _on_claim(self, claim: Claim) -> None:
+        """Handle another machine's announcement or probe: fail a running probe, and learn who holds the address."""
         if claim.is_probe and claim.marks:  # from a standby node
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()
@@ -273,17 +276,18 @@ class ConflictProbe:
             self._record_address(claim.address, is_certain=False)
         for group, sender in senders.items():
             if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
-                self._holders[group] = sender  # others of its addresses may have been announced before, too
+                self._holders[group] = sender  # this holder probably has the group's other addresses, too
                 self._queue_probes(group, self._standing_by.get(group, ()))
 
     def _queue_probes(self, group: str, addresses: Iterable[IPAddress]) -> None:
-        """Queue probes to a group's holder, for the addresses whose last announcer is unknown."""
+        """Queue probes to a group's holder, for the addresses that no member is known to have announced."""
         new = [address for address in addresses if address not in self._certain]
         if new:
             self._to_ask |= {address: (group, self._standing_by[group][address]) for address in new}
             self._has_probes.set()
 
     def _record_address(self, address: IPAddress, *, is_certain: bool) -> None:
+        """Record that an address was announced. `is_certain` says that the sender was certainly a member."""
         if address not in self._certain:
             self._known.add(str(address))
         if is_certain:

@@ -1,7 +1,10 @@
-"""Waits for addresses that another machine answers for, such as the load balancer that kubevip replaces.
+"""Waits until another machine stops answering for a virtual IP, such as the load balancer that kubevip replaces.
 
-That machine may stop at any time, and the address is unreachable from then on. So the probes never slow down, unlike
-those of RFC 5227 2.1.1. All waiting addresses share one round of probes.
+The announcer "address" (`announcer.py`) waits here when this node has won an address, but an ARP or NDP probe found the
+address in use. The other machine may stop at any time, and the address is unreachable from then on. So the probes never
+slow down, unlike those of RFC 5227 2.1.1. All waiting addresses share one round of probes.
+
+A tenure is one unbroken period in which the election lets this node hold the address.
 """
 
 from __future__ import annotations
@@ -30,6 +33,8 @@ ROUND_SECONDS = 0.8
 
 @define(eq=False)
 class _Waiter:
+    """A task in `wait_until_free`. `answered` is set when its address is free, or when `refusal` has an error."""
+
     wanted: Wanted
     answered: Event = Factory(Event)
     refusal: AnnounceError | None = None
@@ -44,7 +49,7 @@ class AddressesInUse:
     def __init__(self, ask: Callable[[Iterable[Wanted]], Awaitable[Mapping[IPAddress, AnnounceError]]]) -> None:
         self._ask = ask
         self._refusals: WeakKeyDictionary[Tenure, dict[IPAddress, str]] = WeakKeyDictionary()
-        self._waiters: dict[_Waiter, None] = {}
+        self._waiters: dict[_Waiter, None] = {}  # an ordered set
         self._has_waiters = Latest(False)
 
     def note(self, address: IPAddress, tenure: Tenure, refusal: AddressInUse) -> None:

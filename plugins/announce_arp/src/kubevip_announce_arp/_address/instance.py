@@ -1,4 +1,10 @@
-"""Opens and closes an instance of "address": lock, leftovers, fence and sockets. Also cleans up after a dead one."""
+"""Starts and stops the announcer "address", the plugin that assigns virtual IPs to network interfaces.
+
+An instance is one kubevip daemon on a machine, named by `--instance`. Its fence is a set of nftables rules that block a
+virtual IP unless this node has a valid lease. `open_instance` locks the instance's name, removes the addresses that a
+crashed process left behind, installs the fence, and starts the tasks. After an upgrade without downtime, it adopts the
+addresses and the fence of the previous process instead. `cleanup` serves `kubevip cleanup`.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +73,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
         await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
+
         await devices.open()
         fenced = await to_thread.run_sync(fenced_before, host.instance)
         parked = [it for it in fenced if any(is_parked(devices, entry) for entry in devices.where(it))]
@@ -88,6 +95,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             table = "" if fence is None else table_name(host.instance)
             host.will(will.ORDER, will.FUNCTION, will.make(table, {}))
             known = await to_thread.run_sync(records.read_announced, host.state_dir)
+
             lost: LostAddresses | None = None
             try:
                 async with create_task_group() as tg:
@@ -123,7 +131,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                     yield announcer
                     tg.cancel_scope.cancel()
             finally:
-                with CancelScope(shield=True):  # bounded: one message per address, and one transaction
+                with CancelScope(shield=True):  # short: one message per address, and one transaction
                     await _clear(kernel, host)
                 if lost is not None:
                     await lost.end_all()
@@ -144,7 +152,7 @@ async def _clear(kernel: Kernel, host: Host) -> None:
 
 
 def fenced_before(instance: str) -> list[IPAddress]:
-    """Return the addresses in the fence that a process of this instance left behind; none where there is none."""
+    """Return the addresses in the fence that an earlier process of this instance left behind, if it left one."""
     try:
         with NftablesSocket() as netlink:
             return [ip_address(packed) for packed in fenced_addresses(netlink, table_name(instance))]
@@ -162,12 +170,12 @@ def open_fence(
 
     A reduced fence, which does not block ARP, is also returned with a reason.
 
-    :param parked: see `Fence.inherit`.
+    :param parked: addresses that another program keeps on this machine, and that must stay fenced (`Fence.inherit`).
     :param before: the previous process's description of the fence that it left open; None: it left none.
-    :raises AnnounceError: when it is required and there is none.
+    :raises AnnounceError: when the policy requires a fence and none can be installed.
     """
     if policy is FencePolicy.OFF:
-        with suppress(AnnounceError):  # a saved firewall may have brought them
+        with suppress(AnnounceError):  # a saved firewall may have restored old tables
             _remove_tables(table_name(instance))
         return None, "switched off by the configuration"
     if find_missing(CAP_NET_RAW):
@@ -205,7 +213,7 @@ def _install(fence: Fence, instance: str, parked: Sequence[bytes]) -> Fence:
         fence.inherit(parked)
         fence.install()
         fence.probe()
-        fence.install()  # without the group of the probe
+        fence.install()  # again, to drop the dummy group that `probe` added
     except (OSError, FenceError):
         fence.close_sockets()
         with suppress(AnnounceError):
@@ -229,6 +237,7 @@ def _adopt_fence(instance: str, before: Mapping[str, object]) -> Fence | None:
 
 
 def _unfenced(reason: str, policy: FencePolicy) -> tuple[None, str]:
+    """Return the result of `open_fence` for a node without a fence, or raise if the policy requires a fence."""
     if policy is FencePolicy.REQUIRED:
         raise AnnounceError(f"`fence: required`, but there is none: {reason}")
     return None, reason
@@ -271,6 +280,7 @@ def remove_leftovers(
 
 
 def _present(owned: frozenset[records.Ownership]) -> list[Placement]:
+    """Return the recorded addresses that are still assigned, and that look as if kubevip added them."""
     devices, entries = read_devices()
     names = {device.ifindex: device.name for device in devices}
     return [

@@ -1,4 +1,9 @@
-"""Remembers across restarts which addresses were announced, because those need only quick probes."""
+"""Remembers across restarts which virtual IPs have been announced on the network before.
+
+Before a node assigns an address, it probes by ARP or NDP whether another machine uses the address. For an address that
+this cluster has probably used before, `conflict_probe.py` sends only two quick probes, which shortens the failover. The
+"record" is the file in the state directory that lists these addresses.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ _RECORD_PAUSE_SECONDS = 0.001
 
 
 class KnownAddresses:
-    """The addresses that were announced at some time, possibly by a member, and their record in `state_dir`.
+    """The addresses that were announced at some time, possibly by this cluster, and their record in `state_dir`.
 
     :param recorded: the addresses that the record has now.
     """
@@ -45,7 +50,7 @@ class KnownAddresses:
                 await self._write()
                 await sleep(_RECORD_PAUSE_SECONDS * len(self.addresses))
         finally:
-            with CancelScope(shield=True):  # bounded: one small file
+            with CancelScope(shield=True):  # short: one small file
                 await self._write()
 
     async def _write(self) -> None:
@@ -55,5 +60,5 @@ class KnownAddresses:
         known = frozenset(self.addresses)
         try:
             await to_thread.run_sync(records.write_announced, self._state_dir, known, limiter=self._limiter)
-        except OSError as error:  # the next first claim asks once more
+        except OSError as error:  # harmless: after a restart, the address gets all probes again
             _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)

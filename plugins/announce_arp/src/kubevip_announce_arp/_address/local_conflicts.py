@@ -1,9 +1,12 @@
 """Detects local conflicts: a virtual IP that this machine, another program or another kubevip instance already has.
 
-Such an address is neither fenced nor added here, because the fence would block it. The same applies if the machine gets
-the address later, while this node is on standby for it. kubevip never blocks an address that an administrator or
-another program gave this machine, even if another machine has it too. Another kubevip instance is recognized by its
-fence, which contains both its held and its standby addresses.
+The announcer "address" (`announcer.py`) must refuse such an address, because its fence (the nftables rules that block a
+virtual IP on every node but the holder) would cut off the other owner. The same applies if the machine gets the address
+later, while this node is on standby for it. kubevip never blocks an address that an administrator or another program
+gave this machine, even if another machine has it too.
+
+Another instance is a second kubevip daemon on this machine. It is recognized by its fence, which contains both its held
+and its standby addresses. A "parked" address, which kube-proxy keeps on every node, is no conflict (`parked.py`).
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class OtherInstances(NamedTuple):
     """The other instances that have a fence on this machine, and the instance of each address that they fence."""
 
     names: frozenset[str]
-    having: Mapping[IPAddress, str]
+    instance_by_address: Mapping[IPAddress, str]
 
 
 def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherInstances:
@@ -50,7 +53,7 @@ def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherIn
     :param own_table: the name of this instance's tables.
     """
     others: dict[str, str] = {}
-    having: dict[IPAddress, str] = {}
+    instance_by_address: dict[IPAddress, str] = {}
     try:
         with NftablesSocket() as netlink:
             others = {name: instance for name in netlink.tables(INET) if (instance := instance_of(name))}
@@ -59,10 +62,10 @@ def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherIn
                 for address in addresses:
                     key = key_of(address)
                     if netlink.has_element(INET, table, map_of(key), key):
-                        having[address] = instance
+                        instance_by_address[address] = instance
     except OSError as error:
         _logger.debug("fences of other instances cannot be read: %s", error)
-    return OtherInstances(frozenset(others.values()), having)
+    return OtherInstances(frozenset(others.values()), instance_by_address)
 
 
 @define(eq=False)
@@ -102,7 +105,7 @@ class LocalConflicts:
     async def _find_instances(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, str]:
         found = await to_thread.run_sync(self._search, addresses, limiter=self._limiter)
         self.has_other_instances = bool(found.names)
-        return found.having
+        return found.instance_by_address
 
     def refuse_if_on_interface(self, vip: VirtualIP) -> None:
         """Refuse a virtual IP that is already on an interface, unless this instance added it or it is parked.
@@ -114,8 +117,8 @@ class LocalConflicts:
                 continue
             device = self._devices.device(entry.ifindex)
             name = device.name if device is not None else f"device {entry.ifindex}"
-            is_machines = entry.is_permanent or not entry.is_host_address
-            whose = "as an address of this machine" if is_machines else "put there by another program"
+            belongs_to_machine = entry.is_permanent or not entry.is_host_address
+            whose = "as an address of this machine" if belongs_to_machine else "put there by another program"
             raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is already on {name}, {whose}; remove it there, or choose "
                 "another virtual IP"
@@ -141,7 +144,7 @@ class LocalConflicts:
         :raises AnnounceError: in both cases; names the owner, and the remedy.
         """
         wanted = _Wanted(vip, CancelScope())
-        self._wanted.setdefault(vip.address, []).append(wanted)  # first, so that nothing is missed while asking
+        self._wanted.setdefault(vip.address, []).append(wanted)  # first, so that no event is missed meanwhile
         try:
             with wanted.scope:
                 await self.refuse_if_in_other_instance(vip)
@@ -155,7 +158,7 @@ class LocalConflicts:
             raise wanted.refusal
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
-        """Check for conflicts after an event of the kernel, which `Devices` saw first; None: any address may differ."""
+        """Check for conflicts after a netlink event. None means that any address may have changed."""
         if event is None:
             for address in self._wanted:
                 self._check_devices(address)

@@ -1,9 +1,10 @@
 """Ends the TCP connections of addresses that move to another machine, so that neither side waits forever.
 
-In a planned move, the kernel resets the connections while the address is still assigned. After an unplanned loss the
-address may come back, so its connections are kept for a moment. By then the address is gone, and no reset can be sent
-from it. The clients get a TCP "tickle" instead, which makes the next holder reset them (`kubevip_netfilter.segments`).
-In both cases, programs on this machine get an error.
+In a planned move of a virtual IP, the kernel resets the connections while the address is still assigned. After an
+unplanned loss the address may come back, so its connections are kept for a moment. By then the address is gone, and no
+reset can be sent from it. The clients get a "tickle" instead: a TCP segment that makes them answer, so that the node
+that has the address now resets the connection (`kubevip_netfilter.segments`). In both cases, programs on this machine
+get an error.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ _logger = logging.getLogger("kubevip.address")
 #: An address that comes back within this time keeps its connections. The delay also leaves the CPUs to the failover.
 GRACE_SECONDS = 0.5
 
-_UNABLE = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, errno.EPERM)
-_NEEDS = " (this needs CAP_NET_ADMIN and CONFIG_INET_DIAG_DESTROY; Linux before 6.0 also refuses closed sockets)"
+_UNSUPPORTED_ERRNOS = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, errno.EPERM)
+_REQUIREMENTS = " (this needs CAP_NET_ADMIN and CONFIG_INET_DIAG_DESTROY; Linux before 6.0 also refuses closed sockets)"
 
 
 class LostAddresses:
-    """Follows which addresses of an instance leave this machine. In the event-loop thread only.
+    """Follows which of this daemon's addresses leave this machine. In the event-loop thread only.
 
-    :param is_ours: returns whether this instance added the address that a kernel event describes.
+    :param is_ours: returns whether this daemon added the address that a kernel event describes.
     :param left: addresses that the previous process had.
     """
 
@@ -51,10 +52,10 @@ class LostAddresses:
     ) -> None:
         self._devices = devices
         self._is_ours = is_ours
-        self._up: set[IPAddress] = set()
-        self._lost = dict.fromkeys(left, current_time() + GRACE_SECONDS)
+        self._up: set[IPAddress] = set()  # our addresses that are assigned now
+        self._lost = dict.fromkeys(left, current_time() + GRACE_SECONDS)  # when to end the connections of each
         self.leaving: list[IPAddress] = []
-        """The addresses that were given to another node. They are blocked by the fence, but still assigned here."""
+        """The addresses that were given to another node. nftables blocks them, but they are still assigned here."""
         self._changed = Event()
         self._limiter = CapacityLimiter(1)
         self._ending = Lock(fast_acquire=True)
@@ -84,7 +85,7 @@ class LostAddresses:
             await self._end(self._without_others(leaving))
 
     async def end_all(self) -> None:
-        """End the connections of all addresses that this instance had, after their removal. Takes bounded time."""
+        """End the connections of all addresses that this daemon had, after their removal. Takes bounded time."""
         await self._end_gone(self._without_others(self._up | self._lost.keys()))
 
     def _without_others(self, addresses: set[IPAddress]) -> set[IPAddress]:
@@ -106,9 +107,10 @@ class LostAddresses:
         self._changed.set()
 
     async def _end_gone(self, addresses: set[IPAddress]) -> None:
+        """End the connections of addresses that are no longer assigned, including those in TIME_WAIT."""
         await self._end(addresses)
         if addresses:
-            with suppress(OSError):  # then they end within a minute
+            with suppress(OSError):  # without this, TIME_WAIT sockets end within a minute
                 await in_background(partial(end_time_waits, addresses), self._limiter)
 
     async def _end(self, addresses: set[IPAddress]) -> None:
@@ -124,7 +126,7 @@ class LostAddresses:
                 "connections of addresses that left this machine cannot be ended: %s%s; programs here that use them "
                 "wait until they time out",
                 error.strerror,
-                _NEEDS if error.errno in _UNABLE else "",
+                _REQUIREMENTS if error.errno in _UNSUPPORTED_ERRNOS else "",
             )
             self._has_warned = True
             return
@@ -135,7 +137,7 @@ class LostAddresses:
 
 
 def _tickle_and_end(addresses: Collection[IPAddress]) -> int:
-    """Tickle the clients of addresses, those of kube-proxy among them, and end the sockets; return how many ended."""
+    """End the sockets of addresses, and tickle their clients, also kube-proxy's. Return how many sockets ended."""
     connections = list_connections({address.packed for address in addresses}, Notes.MOST_RECORDS)
     try:
         return end_connections(addresses)

@@ -32,8 +32,8 @@ SETTLE_SECONDS = 0.1
 def find_misplaced(listed: Iterable[AddressEvent], is_ours: Callable[[AddressEvent], bool]) -> list[IPAddress]:
     """Return our IPv4 addresses that the kernel lists before the machine's first address on their interface."""
     misplaced: list[IPAddress] = []
-    ahead: dict[int, list[AddressEvent]] = {}
-    settled: set[int] = set()  # the interfaces whose first own address was seen
+    ahead: dict[int, list[AddressEvent]] = {}  # by interface: our addresses that were listed so far
+    settled: set[int] = set()  # the interfaces on which the machine's first address was seen
     for entry in listed:
         if entry.address.version != 4 or entry.address.is_link_local or entry.ifindex in settled:
             continue
@@ -47,8 +47,11 @@ def find_misplaced(listed: Iterable[AddressEvent], is_ours: Callable[[AddressEve
 
 
 def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
-    """Return whether an address seems to be another instance's. Two instances must not keep reordering each other."""
-    # Before Linux 5.18 the protocol of every address is 0, so ours shows what kubevip's looks like.
+    """Return whether an address seems to be a virtual IP of another kubevip daemon on this machine.
+
+    Such an address is ignored, because two daemons would otherwise keep reordering each other.
+    """
+    # Before Linux 5.18 the protocol of every address is 0, so compare with one of our own addresses, not a constant.
     protocol = ours[0].protocol if ours else entry.protocol
     return entry.is_host_address and not entry.is_permanent and entry.protocol == protocol
 
@@ -56,7 +59,7 @@ def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
 class AddressOrder:
     """Reads the order of addresses whenever another program has changed one. In the event-loop thread only.
 
-    :param is_ours: returns whether this instance added the address that a kernel event describes.
+    :param is_ours: returns whether this kubevip daemon added the address that a kernel event describes.
     :param is_holding_on: returns whether an address is held on the interface of that index.
     :param move_to_end: removes held addresses, and adds them again.
     """
@@ -75,7 +78,7 @@ class AddressOrder:
         self._limiter = CapacityLimiter(1)
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
-        """Read the order soon if an event may have changed it. A removal may: a secondary address moves to the end."""
+        """Schedule a check if an event may have changed the order. Even a removal may move a secondary address."""
         if event is None:
             self._changed_on.add(None)
         elif isinstance(event, AddressEvent) and event.address.version == 4 and not self._is_ours(event):

@@ -1,9 +1,11 @@
-"""Parked addresses: virtual IPs that another program assigns on every node, so that each node accepts their packets.
+"""Detects "parked" addresses: virtual IPs that another program assigns on every node, so that each accepts packets.
 
-kube-proxy in IPVS mode assigns each Service's address to `kube-ipvs0`, and direct routing assigns it to `lo`. Linux
-answers ARP for such an address on all interfaces, so every node would claim it. The fence blocks these answers unless
-this node is the holder, as `strictARP` does for a whole cluster, but lets IP packets pass. This continues as long as
-the address is parked, even if this node is no longer on standby for it.
+kube-proxy in IPVS mode assigns each Service's address to `kube-ipvs0`, and direct server return assigns it to `lo`.
+Linux answers ARP for such an address on all interfaces, so every node would claim it.
+
+kubevip's fence (a set of nftables rules) normally blocks all traffic of a virtual IP on every node but its holder. For
+a parked address the fence blocks only the ARP and NDP answers, as `strictARP` does for a whole cluster, and lets IP
+packets pass. This continues as long as the address is parked, even if this node is no longer on standby for it.
 """
 
 from __future__ import annotations
@@ -29,19 +31,19 @@ IPVS_DEVICE = "kube-ipvs0"
 def is_parked(devices: Devices, entry: AddressEvent) -> bool:
     """Return whether an address is a host address on `lo` or `kube-ipvs0`."""
     device = devices.device(entry.ifindex)
-    is_apart = device is not None and (device.is_loopback or device.name == IPVS_DEVICE)
-    return is_apart and entry.is_host_address
+    is_parking_interface = device is not None and (device.is_loopback or device.name == IPVS_DEVICE)
+    return is_parking_interface and entry.is_host_address
 
 
 class ParkedAddresses:
     """Reports to the fence which addresses on standby are parked. In the event-loop thread only.
 
-    :param owns: returns whether this instance put an address on its interface.
+    :param owns: returns whether this daemon put an address on its interface.
     """
 
-    def __init__(self, devices: Devices, guards: FenceMembers, owns: Callable[[AddressEvent], bool]) -> None:
+    def __init__(self, devices: Devices, fence_members: FenceMembers, owns: Callable[[AddressEvent], bool]) -> None:
         self._devices = devices
-        self._fence_members = guards
+        self._fence_members = fence_members
         self._owns = owns
         self._wanted: Counter[IPAddress] = Counter()
         self._parked: set[IPAddress] = set()
@@ -63,7 +65,7 @@ class ParkedAddresses:
         return bool(self._parked)
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
-        """Check an address after an event of the kernel, which `Devices` saw first; None: any address may differ."""
+        """Check an address after a netlink event. None means that any address may have changed."""
         if event is None:
             self.check_addresses({*self._wanted, *self._parked})
         elif isinstance(event, AddressEvent) and (event.address in self._wanted or event.address in self._parked):
@@ -76,10 +78,10 @@ class ParkedAddresses:
 
     def _check_address(self, address: IPAddress) -> None:
         others = [entry for entry in self._devices.where(address) if not self._owns(entry)]
-        now = bool(others) and all(is_parked(self._devices, entry) for entry in others)
-        if now != (address in self._parked):
-            if now:
+        is_parked_now = bool(others) and all(is_parked(self._devices, entry) for entry in others)
+        if is_parked_now != (address in self._parked):
+            if is_parked_now:
                 self._parked.add(address)
             else:
                 self._parked.discard(address)
-            self._fence_members.park(key_of(address), is_parked=now)
+            self._fence_members.park(key_of(address), is_parked=is_parked_now)

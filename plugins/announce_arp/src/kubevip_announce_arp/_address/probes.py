@@ -1,4 +1,9 @@
-"""Sends address probes (RFC 5227 2.1.1, RFC 4862 5.4). All addresses share the waits, so many take as long as one."""
+"""Sends ARP and NDP probes that ask whether another machine uses an address (RFC 5227 2.1.1, RFC 4862 5.4).
+
+`conflict_probe.py` calls `ask` before this node assigns virtual IPs, and passes each reply to `Probe.answer`. All
+addresses share the waits, so probing for many takes as long as probing for one. Probing stops when the tenure (the
+period in which the election lets this node hold the address) is over.
+"""
 
 from __future__ import annotations
 
@@ -67,50 +72,52 @@ class Probe:
 
 
 async def ask(probes: Collection[Probe], segments: Segments, send_lock: Lock, *, pauses: Collection[float]) -> None:
-    """Send the probes before each of `pauses`, in seconds; return after the last, or when all are answered.
+    """Send all probes once for each of `pauses`, and wait that many seconds. Return early if all are answered.
 
+    :param segments: the raw sockets of each interface.
     :param send_lock: held while sending, because many concurrent senders would stall the event loop.
     """
     asked: list[tuple[Segment, list[Probe]]] = []
     by_device: defaultdict[Device, list[Probe]] = defaultdict(list)
-    still_open = Latest(sum(each.refusal is None for each in probes))
+    unanswered = Latest(sum(each.refusal is None for each in probes))
 
     def count_refusal() -> None:
-        still_open.set(still_open.value - 1)
+        unanswered.set(unanswered.value - 1)
 
     for each in probes:
         each.refused = count_refusal
         by_device[each.device].append(each)
     try:
-        for device, some in by_device.items():
+        for device, batch in by_device.items():
             try:
                 segment = segments.opened(device)
-                segment.watch(*(each.vip.address for each in some))
+                segment.watch(*(each.vip.address for each in batch))
             except OSError as error:
-                for each in some:
+                for each in batch:
                     each.fail(error)
             else:
-                asked.append((segment, some))
+                asked.append((segment, batch))
         for number, seconds in enumerate(pauses, start=1):
             async with send_lock:
                 began = current_time()
-                for segment, some in asked:
-                    await _send(segment, [each for each in some if each.refusal is None])
+                for segment, batch in asked:
+                    await _send(segment, [each for each in batch if each.refusal is None])
             # The time spent sending counts toward the pause between two probes, but not toward the final wait.
             with move_on_at((began if number < len(pauses) else current_time()) + seconds):
-                await still_open.wait_until(lambda count: count == 0)
+                await unanswered.wait_until(lambda count: count == 0)
         for segment, _ in asked:
             await segment.catch_up()
     finally:
-        for segment, some in asked:
-            segment.unwatch(*(each.vip.address for each in some))
+        for segment, batch in asked:
+            segment.unwatch(*(each.vip.address for each in batch))
 
 
 async def _send(segment: Segment, probes: list[Probe]) -> None:
+    """Send each probe once, in chunks, within the interface's rate limit."""
     for start in range(0, len(probes), CHUNK_SIZE):
-        some = probes[start : start + CHUNK_SIZE]
-        await sleep(max(segment.delay(len(some)), _PAUSE_SECONDS))
-        for each in some:
+        batch = probes[start : start + CHUNK_SIZE]
+        await sleep(max(segment.delay(len(batch)), _PAUSE_SECONDS))
+        for each in batch:
             try:
                 if each.tenure.remaining_seconds <= 0:
                     each.give_up()

@@ -1,4 +1,7 @@
-"""Reports to the core whether each standby address could be assigned now, since its interface may fail or vanish.
+"""Watches whether this node could assign each of its virtual IPs now, because an interface may fail or vanish.
+
+The announcer "address" (`announcer.py`) gives the result to kubevip's core as a `Health` for each address. The core
+computes the node's fitness from it: the number by which the election prefers one node to another.
 
 With `interface: auto`, an address follows its subnet to another interface. While no interface has that subnet, the
 address's clients are probably not this node's neighbours. So any node that has the subnet is fitter.
@@ -40,9 +43,9 @@ class StandbyWatch:
     def __init__(self, devices: Devices) -> None:
         self._devices = devices
         self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the interface that it last had
-        self._restarts: dict[Latest[Health], CancelScope] = {}
-        self._indexes: set[int] = set()
-        self._has_problem = False  # then any interface may be the one that comes back
+        self._restarts: dict[Latest[Health], CancelScope] = {}  # cancels the body of `watching`
+        self._indexes: set[int] = set()  # of the interfaces whose events matter
+        self._has_problem = False  # while True, every interface matters, because any may be the one that comes back
         self._changed = Event()
 
     @contextmanager
@@ -55,8 +58,8 @@ class StandbyWatch:
         self._has_problem |= standby_health.value != Health()
         self._watched[standby_health] = vip, device
         self._indexes.add(device.ifindex)
-        now = self._devices.device(device.ifindex)
-        if now is None or now.trouble:
+        current = self._devices.device(device.ifindex)
+        if current is None or current.trouble:
             self._changed.set()
         try:
             with CancelScope() as restart:
@@ -92,7 +95,7 @@ class StandbyWatch:
             self._changed = Event()
             self._has_problem = True
             problems = 0
-            changes = Counter[bool]()
+            changes = Counter[bool]()  # True: how many got a new problem; False: how many recovered
             is_any_unhealthy = False
             example = ""
             async for standby_health in in_turns(tuple(self._watched), CHUNK_SIZE):
@@ -118,10 +121,11 @@ class StandbyWatch:
         """Lower the fitness if ARP would announce the address on the default interface, because no subnet matches."""
         is_guess = vip.interface == "auto" and "arp" in vip.announcers
         if is_guess and not self._devices.machine().has_subnet_for(vip.address, device.name):
-            return Health(shortfall=1.0)
+            return Health(shortfall=1.0)  # all clients would miss this node
         return Health()
 
     async def _find_problem(self, standby_health: Latest[Health]) -> str:
+        """Return why an address cannot be assigned now, or "". If its subnet has moved, cancel its `watching`."""
         if standby_health not in self._watched:
             return ""
         vip, before = self._watched[standby_health]
@@ -129,11 +133,12 @@ class StandbyWatch:
             device = await self._devices.find(vip)
         except AnnounceError as error:
             return str(error)
-        is_other = device.ifindex != before.ifindex and device.name != before.name and vip.interface == "auto"
-        if is_other and not self._devices.machine().has_subnet_for(vip.address, device.name):  # the default route's
+        has_moved = device.ifindex != before.ifindex and device.name != before.name and vip.interface == "auto"
+        # Without a matching subnet, `find` has only fallen back to the interface of the default route.
+        if has_moved and not self._devices.machine().has_subnet_for(vip.address, device.name):
             return f"{before.name} is gone, or has lost the subnet of {vip.address}"
         if standby_health in self._watched:
-            if is_other and self._devices.device(before.ifindex) is not None:
+            if has_moved and self._devices.device(before.ifindex) is not None:
                 self._restarts[standby_health].cancel()
             self._watched[standby_health] = vip, device
             self._indexes.add(device.ifindex)

@@ -1,4 +1,8 @@
-"""The state of an address that this node announces: its schedule, its conflicts and its health."""
+"""The state of one virtual IP that this node announces by ARP or NDP: its schedule, its conflicts and its health.
+
+`announcer.py` creates an `Announced` when this node becomes the holder of the address, and drops it when the tenure
+(that unbroken period as the holder) ends.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,9 @@ class Announced:
     vip: VirtualIP
     tenure: Tenure
     report: Callable[[Health], None]
+    """Passes a changed health to kubevip's core."""
     segment: Segment
+    """The raw sockets of the address's interface."""
     schedule: AnnouncementSchedule
     conflict: ConflictPolicy
     claimant: bytes = b""
@@ -32,12 +38,13 @@ class Announced:
     send_error: str = ""
     """Why the last frames could not be sent; "" when they could."""
     is_gone: bool = False
-    """Whether the address went from its interface and has not come back."""
+    """Whether the address was removed from its interface and has not come back."""
     is_held_back: bool = False
-    """Whether an announcement is due, and waits until the election confirms the tenure."""
+    """Whether an announcement is due, and waits for a lease renewal, because the machine may have been paused."""
     report_gone_at: float = math.inf
-    """When to report that the address is gone; infinite when that is done."""
+    """When to report that the address is gone; infinite if no such report is pending."""
     health: Health | None = None
+    """The health that was reported last."""
 
     def due_at(self) -> float:
         """Return when the next frame or report is due."""

@@ -1,4 +1,15 @@
-"""The announcer "arp": announces addresses to the neighbours, and detects other machines that claim them."""
+"""The announcer "arp": the plugin that tells the neighbours on the network that a virtual IP has moved to this node.
+
+It sends gratuitous ARP or unsolicited neighbour advertisements, and detects other machines that claim the address. A
+tenure is one unbroken period in which this node holds a group of virtual IPs. The core of kubevip calls:
+
+1. `prepare`, on every node that could hold the address: opens the raw sockets and builds the Ethernet frames.
+2. `raise_all`, when a tenure begins: sends the first announcement of many addresses in one burst.
+3. `announce`, in one task for each address: `run` repeats the announcement until that task leaves.
+4. `silence_all`, when tenures end: stops their announcements at once.
+
+Each frame carries marks: a few bytes by which other kubevip nodes recognize the sender's cluster (`marks.py`).
+"""
 
 from __future__ import annotations
 
@@ -67,7 +78,7 @@ async def open_instance(config: ArpConfig, host: Host) -> AsyncGenerator[ArpAnno
 class ArpAnnouncer:
     """Announces addresses on the interfaces that they are on.
 
-    :param tasks: the instance's task group, which reads the sockets.
+    :param tasks: the announcer's task group, which reads the sockets.
     """
 
     def __init__(self, config: ArpConfig, devices: Devices, tasks: TaskGroup, host: Host) -> None:
@@ -75,8 +86,8 @@ class ArpAnnouncer:
         self._devices = devices
         self._marks = Marks(host)
         self._announced: dict[IPAddress, Announced] = {}
-        # Announced in a batch, `announce` not entered yet: tenure and time.
-        self._unclaimed: dict[IPAddress, tuple[Tenure, float]] = {}
+        # The tenure and the time of each address that `raise_all` has announced, until its task enters `announce`.
+        self._announced_in_batch: dict[IPAddress, tuple[Tenure, float]] = {}
         self._prepared: dict[IPAddress, int] = {}  # the index of the interface that each is to be announced on
         self._timetable: Timetable[Announced] = Timetable()
         self._changed = Event()
@@ -86,8 +97,8 @@ class ArpAnnouncer:
                 device, self._config.rate, self._on_claim, host.keep_open, is_interested=lambda: bool(self._announced)
             ),
         )
-        self._others = OtherDevices(devices, tasks, config.rate, host.keep_open)
-        self._advice: dict[IPAddress, str] = {}  # advice for addresses that can be announced all the same
+        self._other_interfaces = OtherDevices(devices, tasks, config.rate, host.keep_open)
+        self._advice: dict[IPAddress, str] = {}  # warnings about addresses that are announced anyway
         self._bursts = Bursts(self._is_wanted)
         tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._on_event)
@@ -120,7 +131,7 @@ class ArpAnnouncer:
     def close(self) -> None:
         """Close all sockets."""
         self._stop_listening()
-        self._others.close()
+        self._other_interfaces.close()
         for segment in self._segments.values():
             segment.close()
 
@@ -160,10 +171,10 @@ class ArpAnnouncer:
             self._advice.pop(vip.address, None)
             segment.unwatch(vip.address)
             self._prepared.pop(vip.address, None)
-            self._unclaimed.pop(vip.address, None)
+            self._announced_in_batch.pop(vip.address, None)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`."""
+        """Announce the newly won addresses in one burst, and return their names; see `kubevip.abc.SupportsBatches`."""
         segment_at = cache(self._working_segment)
         marks_of = cache(self._marks.own)
         is_forwarding = cache(is_ipv6_router)
@@ -175,9 +186,9 @@ class ArpAnnouncer:
                 burst.append(Announcement(vip, tenure, segment, frames))
         refused = await self._bursts.send(burst)
         now = current_time()
-        raised = [each for each in burst if each.vip.name not in refused]
-        self._unclaimed.update({each.vip.address: (each.tenure, now) for each in raised})
-        return {each.vip.name for each in raised}
+        sent = [each for each in burst if each.vip.name not in refused]
+        self._announced_in_batch.update({each.vip.address: (each.tenure, now) for each in sent})
+        return {each.vip.name for each in sent}
 
     def _working_segment(self, index: int) -> Segment | None:
         device = self._devices.device(index)
@@ -185,7 +196,7 @@ class ArpAnnouncer:
         return segment if segment is not None and segment.is_open else None
 
     def _is_wanted(self, waiting: Announcement) -> bool:
-        return waiting.vip.address in self._unclaimed or waiting.vip.address in self._announced
+        return waiting.vip.address in self._announced_in_batch or waiting.vip.address in self._announced
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Repeat no announcement of these tenures; see `kubevip.abc.SupportsBatches`."""
@@ -207,7 +218,7 @@ class ArpAnnouncer:
         device, vip = await self._placed(vip)
         segment = self._segments.get(device.ifindex)
         if segment is not None:
-            await segment.catch_up()  # or the last announcements of the holder before would count as a conflict
+            await segment.catch_up()  # otherwise the previous holder's last frames would count as a conflict
         announced = Announced(
             vip=vip,
             tenure=tenure,
@@ -219,7 +230,7 @@ class ArpAnnouncer:
             conflict=ConflictPolicy(may_defend=self._config.on_conflict is OnConflict.DEFEND),
         )
         self._announced[vip.address] = announced
-        announced_in, announced_at = self._unclaimed.pop(vip.address, (None, 0.0))
+        announced_in, announced_at = self._announced_in_batch.pop(vip.address, (None, 0.0))
         try:
             if announced_in is tenure:
                 announced.schedule.sent(announced_at)
@@ -231,14 +242,14 @@ class ArpAnnouncer:
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
             self._report_health(announced)
-            self._others.begin(vip.address, tenure, _also_on(vip), device, self._marks.own(vip.group))
+            self._other_interfaces.begin(vip.address, tenure, _also_on(vip), device, self._marks.own(vip.group))
             yield
         finally:
             self._timetable.remove(announced)
             announced.segment.unwatch(vip.address)
             if self._announced.get(vip.address) is announced:
                 del self._announced[vip.address]
-                self._others.end(vip.address)
+                self._other_interfaces.end(vip.address)
 
     def change_options(self, vip: VirtualIP) -> bool:
         """Apply an edited `alsoOn`; see `kubevip.abc.SupportsOptions`."""
@@ -246,7 +257,7 @@ class ArpAnnouncer:
         if announced is not None:
             device = announced.segment.device
             marks = self._marks.own(vip.group)
-            self._others.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
+            self._other_interfaces.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
         return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
@@ -267,11 +278,13 @@ class ArpAnnouncer:
         self._changed.set()
 
     def _release(self, announced: Announced) -> None:
+        """Let an announcement go that waited for a lease renewal after a suspected pause of this machine."""
         announced.is_held_back = False
         if self._announced.get(announced.vip.address) is announced:
             self._make_due(announced)
 
     async def _handle_due(self, announced: Announced) -> None:
+        """Do what is due for an address: end a conflict, report that the address is gone, or announce it again."""
         now = current_time()
         if announced.claimant and now >= announced.conflict.settled_at:
             announced.claimant = b""
@@ -299,7 +312,7 @@ class ArpAnnouncer:
         delay = segment.delay(len(frames))
         if delay > 0:
             await sleep(delay)
-        if announced.is_gone:  # meanwhile; the schedule begins again when it is back
+        if announced.is_gone:  # it was removed during the wait; the schedule restarts when it is back
             return
         announced.send_error = ""
         for frame in frames:
@@ -311,7 +324,7 @@ class ArpAnnouncer:
                 if announced.send_error == "":
                     _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
                 announced.send_error = f"{vip.address} cannot be announced on {segment.device.name}: {error.strerror}"
-        self._others.announce(vip.address)
+        self._other_interfaces.announce(vip.address)
         announced.schedule.sent(current_time())
 
     def _frames_of(self, vip: VirtualIP, segment: Segment) -> tuple[bytes, ...]:
@@ -339,16 +352,19 @@ class ArpAnnouncer:
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
             return
+
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
-        if is_own and claim.address in self._others:  # two of its interfaces lead to one network
+        if is_own and claim.address in self._other_interfaces:  # our own frame, from an `alsoOn` interface
             return
         if claim.marks and not is_own and self._marks.sender(announced.vip.group, claim.marks) is not Sender.STRANGER:
             self._unconfirmed.add(announced.tenure)  # the sender may have taken over from this node
+
         before = announced.conflict_text
         announced.conflict_text = self._describe_conflict(announced, claim)
         announced.claimant = claim.hardware_address
         should_log, defend = announced.conflict.note_claim(now)
-        self._conflict_count += not is_own
+        if not is_own:
+            self._conflict_count += 1
         if should_log and not (is_own and announced.conflict_text == before):
             _logger.warning(
                 "conflict vip=%s address=%s device=%s: %s",
@@ -381,7 +397,7 @@ class ArpAnnouncer:
             if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
-        self._others.follow_devices()
+        self._other_interfaces.follow_devices()
         for segment in tuple(self._segments.values()):
             known = segment.device
             if event is not None and event.ifindex != known.ifindex and event.name != known.name:
@@ -406,12 +422,13 @@ class ArpAnnouncer:
             self._restart_schedule(announced)
 
     def _follow(self, segment: Segment, device: Device) -> None:
+        """Apply a change of a segment's interface, and announce its addresses again if the neighbours need that."""
         old = segment.device
-        mine = [announced for announced in self._announced.values() if announced.segment is segment]
+        on_segment = [announced for announced in self._announced.values() if announced.segment is segment]
         if old.ifindex == device.ifindex:
             segment.device = device
         else:  # another interface of that name
-            for announced in mine:
+            for announced in on_segment:
                 try:
                     announced.segment = self._segment(announced.vip, device)
                 except AnnounceError as error:
@@ -419,7 +436,7 @@ class ArpAnnouncer:
         if device.trouble:
             return
         if old.trouble or old.hardware_address != device.hardware_address or old.ifindex != device.ifindex:
-            for announced in mine:
+            for announced in on_segment:
                 self._restart_schedule(announced)
 
     def _restart_schedule(self, announced: Announced) -> None:
@@ -437,5 +454,6 @@ def _also_on(vip: VirtualIP) -> tuple[str, ...]:
 def _frames(
     address: IPAddress, device: Device, marks: tuple[bytes, ...], is_forwarding: Callable[[str], bool]
 ) -> tuple[bytes, ...]:
+    """Return the Ethernet frames that announce an address on an interface."""
     is_router = address.version == 6 and is_forwarding(device.name)
     return _announcement(address, device.hardware_address, is_router=is_router, marks=marks)

@@ -1,4 +1,9 @@
-"""Sends the first announcements of many addresses that are taken over together."""
+"""Sends the first ARP or NDP announcements when this node takes over many virtual IPs at once.
+
+The announcer "arp" (`announcer.py`) calls `Bursts.send` in a failover. An announcement has up to two Ethernet frames.
+The first frames leave at once, and the second frames of a large burst follow in the background. A frame is sent only
+while its tenure (the period in which the election lets this node hold the address) lasts.
+"""
 
 from __future__ import annotations
 
@@ -44,10 +49,10 @@ class Bursts:
 
     def __init__(self, is_wanted: Callable[[Announcement], bool]) -> None:
         self._is_wanted = is_wanted
-        self._unfinished: list[Announcement] = []
+        self._unfinished: list[Announcement] = []  # their second frames are still to be sent
         self._has_more = Event()
         self.silenced: WeakSet[Tenure] = WeakSet()
-        """Tenures that were given away: their frames would draw clients away from the next holder."""
+        """Tenures that have ended early. Their frames are not sent, because they would mislead the clients."""
 
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
         """Announce addresses; return the names of the failed ones. `run` sends the second frames of a large burst."""
@@ -66,9 +71,9 @@ class Bursts:
                 self._has_more = Event()
                 await sleep(_OVER_SECONDS)
             while self._unfinished and not self._has_more.is_set():
-                some = self._unfinished[:CHUNK_SIZE]
+                chunk = self._unfinished[:CHUNK_SIZE]
                 del self._unfinished[:CHUNK_SIZE]
-                await _send([each for each in some if self._is_wanted(each)], 1, self.silenced)
+                await _send([each for each in chunk if self._is_wanted(each)], 1, self.silenced)
                 await sleep(PAUSE_SECONDS)
 
 
@@ -77,15 +82,15 @@ async def _send(burst: Sequence[Announcement], number: int, silenced: Container[
     refused: set[str] = set()
     burst = [each for each in burst if number < len(each.frames)]
     for start in range(0, len(burst), CHUNK_SIZE):
-        some = burst[start : start + CHUNK_SIZE]
-        await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in some).items()))
+        chunk = burst[start : start + CHUNK_SIZE]
+        await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in chunk).items()))
         # The event loop's clock is slow to read. A stall between these two readings ends tenures early, never late.
         offset = -time.monotonic() + current_time()
-        for vip, tenure, segment, frames in some:
+        for vip, tenure, segment, frames in chunk:
             try:
                 if tenure not in silenced and tenure.valid_until > time.monotonic() + offset:
                     segment.send(vip.address, frames[number])
-            except OSError as error:  # `announce` tries it again, and says so
+            except OSError as error:  # `ArpAnnouncer.announce` tries again, and reports the error
                 _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
                 refused.add(vip.name)
     return refused

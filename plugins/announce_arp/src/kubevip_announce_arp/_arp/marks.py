@@ -1,7 +1,11 @@
-"""Marks: identifiers that a holder appends to its announcements, so that standby nodes recognize their own cluster.
+"""Identifies the sender of an ARP or NDP announcement, so that a node can tell its own cluster from a conflict.
 
-The names of the group and the instance do not identify a cluster, because two clusters may be configured alike. So a
-holder also sends a member mark, derived from a name that only its election knows (`kubevip.abc.SupportsMarks`).
+A "mark" is a short hash that kubevip appends to the Ethernet frame of an announcement. The holder of a virtual IP sends
+up to two marks:
+
+- The group mark is derived from the names of the group of virtual IPs and of the daemon (`--instance`). It does not
+  identify a cluster, because two clusters may be configured alike.
+- The member mark also includes a name of the node that only its election knows (`kubevip.abc.SupportsMarks`).
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Sender(enum.Enum):
-    """The sender of an announcement: a member of the group, perhaps one, or a node of another cluster or group."""
+    """Who sent an announcement: a node of this election (MEMBER), possibly such a node, or another (STRANGER)."""
 
     MEMBER = enum.auto()
     UNKNOWN = enum.auto()
@@ -31,7 +35,7 @@ class Marks:
 
     def __init__(self, host: Host) -> None:
         self._instance = host.instance
-        self._members = host.marks
+        self._members = host.marks  # returns the member names of a group's election, this node's first
 
     def own(self, group: str) -> tuple[bytes, ...]:
         """Return the marks for this node's announcements: the group's, then its own if its election knows it."""

@@ -1,4 +1,8 @@
-"""Warns about an address on an interface without a matching subnet, because replies may leave by another interface."""
+"""Words the warning for a virtual IP on an interface that has no subnet for it.
+
+Clients may not find such an address, or its replies may leave by another interface. `kubevip check` shows the warning,
+and so does the status of the running daemon.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
-    """Describe the fault of an address on an interface that has no subnet for it; "" where all is well.
+    """Describe the problem of an address on the interface named `device`; return "" if there is none.
 
     An address that is configured with a prefix gets a route. The machine's own routes take precedence over it.
     """

@@ -1,8 +1,8 @@
-"""Announces an address, and answers for it, on interfaces that do not have it: the option `alsoOn`.
+"""Announces a virtual IP, and answers ARP and NDP for it, on interfaces that do not have it: the option `alsoOn`.
 
 The kernel answers NDP only on the interface that has the address, and also ARP if `arp_ignore=1`. On the other
-interfaces this process answers instead, and only during the tenure. That needs no fence, because a hung process does
-not answer.
+interfaces this process answers instead, through raw sockets, and only during the tenure (the period in which the
+election lets this node hold the address). No nftables rule has to enforce that, because a hung process does not answer.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.arp")
 
-#: Devices that lead to containers, virtual machines or an overlay, by kind and by the beginning of their name.
-_INNER_KINDS = ("dummy", "vxlan", "geneve", "tun", "netkit")
-_INNER_NAMES = ("veth", "cali", "lxc", "cilium", "cni", "cbr", "docker", "podman", "virbr", "flannel", "kube-")
+#: Interfaces that lead to containers, virtual machines or an overlay, by kind and by the beginning of their name.
+_INTERNAL_KINDS = ("dummy", "vxlan", "geneve", "tun", "netkit")
+_INTERNAL_PREFIXES = ("veth", "cali", "lxc", "cilium", "cni", "cbr", "docker", "podman", "virbr", "flannel", "kube-")
 
 
 @define(eq=False)
@@ -45,9 +45,13 @@ class _Held:
     address: IPAddress
     tenure: Tenure
     names: tuple[str, ...]
+    """The names in `alsoOn`."""
     own_index: int
+    """The index of the interface that has the address. The kernel answers there."""
     marks: Sequence[bytes]
+    """The bytes that identify this cluster in an announcement (`marks.py`)."""
     devices: tuple[Device, ...] = ()
+    """The working interfaces that match `names`."""
     segments: list[Segment] = field(factory=list[Segment])
     listener: socket.socket | None = None
 
@@ -55,7 +59,7 @@ class _Held:
 class OtherDevices:
     """Announces and answers for addresses on their `alsoOn` interfaces.
 
-    :param tasks: the instance's task group, which reads the sockets.
+    :param tasks: the announcer's task group, which reads the sockets.
     :param keep_open: as in `Host`.
     """
 
@@ -83,13 +87,13 @@ class OtherDevices:
         self.end(address)
         if names:
             held = self._held[address] = _Held(address, tenure, names, own.ifindex, marks)
-            self._move(held, self._find(names))
+            self._set_interfaces(held, self._find(names))
 
     def end(self, address: IPAddress) -> None:
         """Stop answering for an address."""
         held = self._held.pop(address, None)
         if held is not None:
-            self._move(held, ())
+            self._set_interfaces(held, ())
 
     def announce(self, address: IPAddress) -> None:
         """Announce an address once more on its further interfaces, if it has any."""
@@ -108,13 +112,14 @@ class OtherDevices:
         for held in self._held.values():
             devices = find(held.names)
             if devices != held.devices:
-                self._move(held, devices)
+                self._set_interfaces(held, devices)
 
     def _find(self, names: tuple[str, ...]) -> tuple[Device, ...]:
         working = (it for it in self._devices.all() if not it.trouble and not it.unfit_for_arp)
         return tuple(it for it in working if it.name in names or (EVERY_DEVICE in names and _leads_outside(it)))
 
-    def _move(self, held: _Held, devices: tuple[Device, ...]) -> None:
+    def _set_interfaces(self, held: _Held, devices: tuple[Device, ...]) -> None:
+        """Listen for requests for an address on exactly these interfaces, and announce the address there."""
         address = held.address
         while held.segments:
             held.segments.pop().unwatch(address)
@@ -136,6 +141,7 @@ class OtherDevices:
         self.announce(address)
 
     def _answer(self, index: int, question: Claim) -> None:
+        """Answer an ARP request or a neighbour solicitation that arrived on the interface with this index."""
         held = self._held.get(question.address)
         segment = self._segments.get(index)
         if held is not None and segment is not None:
@@ -144,7 +150,7 @@ class OtherDevices:
 
 
 def _leads_outside(device: Device) -> bool:
-    return not (device.master or device.kind in _INNER_KINDS or device.name.startswith(_INNER_NAMES))
+    return not (device.master or device.kind in _INTERNAL_KINDS or device.name.startswith(_INTERNAL_PREFIXES))
 
 
 def _send(held: _Held, segment: Segment, frame: bytes) -> None:

@@ -1,4 +1,9 @@
-"""Raw Ethernet sockets on one interface. A filter in the kernel passes only frames that claim given addresses."""
+"""Opens raw Ethernet sockets (AF_PACKET) for ARP and NDP, and builds their classic BPF filters.
+
+kubevip uses these sockets to announce virtual IPs, and to detect other machines that use them. A "claim" is an ARP or
+NDP frame by which a machine says that it has an address, or probes for it. The filter passes only the claims for given
+addresses, so that other traffic never wakes this process.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +31,10 @@ _LOAD_WORD = 0x20
 _LOAD_BYTE = 0x30
 _JUMP_IF_EQUAL = 0x15
 _RETURN = 0x06
-_BPF_MAXINSNS = 4096  # BPF_MAXINSNS
+_BPF_MAXINSNS = 4096
 _INSTRUCTION = struct.Struct("=HBBI")
 _SNAP_BYTES = 256
-_TAKE = (_RETURN, 0, 0, _SNAP_BYTES)
+_ACCEPT = (_RETURN, 0, 0, _SNAP_BYTES)
 _DROP = (_RETURN, 0, 0, 0)
 # offsets in an Ethernet frame
 _ARP_SENDER = 28
@@ -41,6 +46,7 @@ _NDP_TARGET_LAST_WORD = 74
 _ND_NEIGHBOR_SOLICIT = 135
 _ND_NEIGHBOR_ADVERT = 136
 
+#: A `struct sock_filter`: opcode, instructions to skip if true, instructions to skip if false, and operand.
 Instruction = tuple[int, int, int, int]
 
 
@@ -51,8 +57,8 @@ def claims_filter(
 
     ARP is matched by its sender. It is matched by its target if it has no sender (a probe), or with `by_target`.
     Neighbour solicitations and advertisements are matched by the last four bytes of their target. `with_marked` also
-    passes all announcements of kubevip. If the addresses exceed the size limit of a program, every frame that could be
-    a claim passes.
+    passes all announcements of kubevip, which it recognizes by the bytes that kubevip appends. If the addresses exceed
+    the size limit of a program, every frame that could be a claim passes.
     """
     type_check = _type_check(ethertype)
     if ethertype == ETHERTYPE_ARP:
@@ -67,19 +73,19 @@ def claims_filter(
         keys = sorted({int(address) & 0xFFFFFFFF for address in addresses})
         load = [(_LOAD_WORD, 0, 0, _NDP_TARGET_LAST_WORD)]
     program = type_check + load
-    if len(program) + 2 * len(keys) + 7 > _BPF_MAXINSNS:
+    if len(program) + 2 * len(keys) + 7 > _BPF_MAXINSNS:  # 7: the tests for `with_marked`, and the final drop
         return every_claim_filter(ethertype)
     for key in keys:
-        program += [(_JUMP_IF_EQUAL, 0, 1, key), _TAKE]
+        program += [(_JUMP_IF_EQUAL, 0, 1, key), _ACCEPT]
     if with_marked:  # last, as the kernel drops a frame that is too short for a load
         for offset in MARK_OFFSETS[ethertype]:
-            program += [(_LOAD_WORD, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 1, int.from_bytes(MARK_BEGIN, "big")), _TAKE]
+            program += [(_LOAD_WORD, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 1, int.from_bytes(MARK_BEGIN, "big")), _ACCEPT]
     return (*program, _DROP)
 
 
 def every_claim_filter(ethertype: int) -> tuple[Instruction, ...]:
     """Return a classic BPF program that passes every frame of an ethertype which may claim an address."""
-    return (*_type_check(ethertype), _TAKE)
+    return (*_type_check(ethertype), _ACCEPT)
 
 
 def _type_check(ethertype: int) -> list[Instruction]:
@@ -108,7 +114,7 @@ def open_packet_socket(
     kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     opened = socket.socket(socket.AF_PACKET, kind, 0)  # protocol 0: it hears nothing before it is bound
     try:
-        with suppress(PermissionError):  # then a burst of announcements is not heard to its end
+        with suppress(PermissionError):  # with the default size, the end of a large burst may be dropped
             opened.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
         attach(opened, claims_filter(ethertype, addresses, with_marked=with_marked))
         opened.bind((device, ethertype))

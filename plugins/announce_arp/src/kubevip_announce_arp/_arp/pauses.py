@@ -1,13 +1,15 @@
-"""Delays announcements after a virtual machine was paused, because its lease may have ended unnoticed.
+"""Delays ARP and NDP announcements after a virtual machine was paused, because its lease may have ended unnoticed.
 
 A hypervisor that pauses a machine also stops its clocks. The machine resumes with the rest of its lease, although
 another node took over long ago. An announcement would now draw all clients away from the new holder. Two signs reveal
 such a pause:
 
-- Another member announces a held address. Its frames wait for the paused machine in the hypervisor's queue.
+- Another node announces a held address. Its frames wait for the paused machine in the hypervisor's queue.
 - The hardware clock, which the hypervisor keeps running, has jumped ahead of the kernel's. Or the wall clock was set.
 
 Neither sign proves that the lease is over. So the node announces nothing until its election has renewed the lease.
+
+A tenure is one unbroken period in which this node holds a group of virtual IPs. Each renewal of the lease extends it.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ class PauseWatch:
     """Detects that the clocks which keep running during a pause have jumped ahead of the kernel's monotonic clock."""
 
     def __init__(self) -> None:
-        self._ahead: tuple[float, float] = (math.inf, math.inf)
+        self._ahead: tuple[float, float] = (math.inf, math.inf)  # the last result of `_read_clocks`
         self._limiter = CapacityLimiter(1)
 
     async def has_paused(self) -> bool:
@@ -63,6 +65,8 @@ def _read_clocks() -> tuple[float, float]:
 
 @define
 class _Confirmation(Generic[ItemT]):
+    """How far a tenure is from being confirmed: the renewals since the suspected pause, and the waiting items."""
+
     stop_following: Callable[[], None]
     since: float
     valid_until: float
@@ -83,7 +87,7 @@ class UnconfirmedTenures(Generic[ItemT]):
     def add(self, tenure: Tenure) -> None:
         """Require a tenure to be confirmed. A tenure without an end is exempt: it is never renewed or taken over."""
         if tenure not in self._unconfirmed and 0 < tenure.remaining_seconds < math.inf:
-            stop_following = tenure.follow(lambda _: self._note_move(tenure))
+            stop_following = tenure.follow(lambda _: self._on_end_changed(tenure))
             self._unconfirmed[tenure] = _Confirmation(stop_following, current_time(), tenure.valid_until)
 
     def hold_back(self, tenure: Tenure, item: ItemT) -> bool:
@@ -93,10 +97,12 @@ class UnconfirmedTenures(Generic[ItemT]):
             confirmation.held_back.append(item)
         return confirmation is not None
 
-    def _note_move(self, tenure: Tenure) -> None:
+    def _on_end_changed(self, tenure: Tenure) -> None:
+        """Count a renewal, and release the waiting items once the tenure is confirmed or over."""
         confirmation = self._unconfirmed[tenure]
         is_renewed = tenure.valid_until > confirmation.valid_until  # the end also moves when the tenure is given up
-        confirmation.renewals = confirmation.renewals + is_renewed
+        if is_renewed:
+            confirmation.renewals += 1
         confirmation.valid_until = tenure.valid_until
         is_confirmed = (
             is_renewed and confirmation.renewals >= RENEWALS and current_time() - confirmation.since >= MIN_SECONDS

@@ -1,4 +1,9 @@
-"""Decides when to announce an address, and how fast. Pure: callers pass times, in seconds of any one clock."""
+"""Decides when to announce a virtual IP by ARP or NDP, and how fast.
+
+`announcer.py` keeps an `AnnouncementSchedule` and a `ConflictPolicy` for each address that this node holds, and one
+`Timetable` for all of them. Each interface has a `TokenBucket`. Nothing here does I/O or reads a clock: callers pass
+the time, in seconds.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +18,10 @@ T = TypeVar("T")
 class AnnouncementSchedule:
     """When one address is to be announced: at once, `count - 1` times every `interval`, then every `refresh`.
 
-    :param refresh: 0 = not again.
+    :param refresh: 0 turns the later repetitions off.
     """
 
-    ANSWER_INTERVAL = 1.0  # seconds; however many nodes ask
+    ANSWER_INTERVAL = 1.0  # the minimum seconds between answers to probes, however many nodes probe
 
     def __init__(self, count: int, interval: float, refresh: float, now: float) -> None:
         self._count = count
@@ -28,7 +33,7 @@ class AnnouncementSchedule:
 
     def sent(self, now: float) -> None:
         """Note that the address was announced, and set when it is due again."""
-        self._sent = self._sent + 1
+        self._sent += 1
         self._sent_at = now
         self.due_at = now + self._pause()
 
@@ -41,7 +46,9 @@ class AnnouncementSchedule:
             self.due_at = self._sent_at + self._pause()
 
     def _pause(self) -> float:
-        return self._interval if self._sent < self._count else self._refresh or math.inf
+        if self._sent < self._count:
+            return self._interval
+        return self._refresh or math.inf
 
     def bring_forward(self, now: float) -> None:
         """Make the announcement due now because a node probed, but no sooner than ANSWER_INTERVAL after the last."""
@@ -103,7 +110,7 @@ class Timetable(Generic[T]):
     """Keeps one due time for each of many hashable items: a heap whose entries can be replaced."""
 
     def __init__(self) -> None:
-        self._entries: list[tuple[float, int, T]] = []
+        self._entries: list[tuple[float, int, T]] = []  # a heap of (due time, serial number, item)
         self._due_at: dict[T, tuple[float, int]] = {}  # the valid entries; other entries are out of date
         self._numbers = itertools.count()
 
@@ -122,14 +129,18 @@ class Timetable(Generic[T]):
     @property
     def next_at(self) -> float:
         """When the next item is due; infinite for never."""
-        while self._entries and self._due_at.get(self._entries[0][2]) != self._entries[0][:2]:
-            heapq.heappop(self._entries)
-        return self._entries[0][0] if self._entries else math.inf
+        while self._entries:
+            due_at, number, item = self._entries[0]
+            if self._due_at.get(item) == (due_at, number):
+                return due_at
+            heapq.heappop(self._entries)  # the entry was replaced or removed
+        return math.inf
 
     def take_due(self, now: float) -> list[T]:
         """Remove and return the due items, in order."""
         due: list[T] = []
         while self.next_at <= now:
-            due.append(heapq.heappop(self._entries)[2])
-            del self._due_at[due[-1]]
+            _, _, item = heapq.heappop(self._entries)
+            due.append(item)
+            del self._due_at[item]
         return due

@@ -1,4 +1,10 @@
-"""A network segment: its interface, the raw sockets on that interface, and the address claims that they receive."""
+"""Sends and receives ARP and NDP frames on one network interface, through two raw sockets (IPv4 and IPv6).
+
+kubevip uses a `Segment` to announce virtual IPs, to probe for them, and to detect conflicts. A "claim" is a frame by
+which another machine says that it has an address, or probes for it. A BPF filter in the kernel passes only the claims
+for the watched addresses. When thousands of frames arrive at once, reading them is postponed so that a failover is not
+delayed. A caller that needs all claims so far calls `catch_up`.
+"""
 
 from __future__ import annotations
 
@@ -39,17 +45,17 @@ _logger = logging.getLogger("kubevip.arp")
 #: covers two frames for each of a thousand addresses.
 _BURST_FRAMES = 256
 _BURST_SECONDS = 0.1
-_READS = 32  # frames to read before other tasks get to run
-#: More than _READS frames within this time mean that another node is taking over many addresses. Reading is then
-#: postponed by the same time, because this node may have to add its own share of the addresses.
+_READS_PER_TURN = 32  # frames to read before other tasks get to run
+#: More than _READS_PER_TURN frames within this time mean that another node is taking over many addresses. Reading is
+#: then postponed by the same time, because this node may have to add its own share of the addresses.
 _DEFER_SECONDS = 0.4
 #: The pause between two chunks of postponed frames, for other real-time work. It is longer if no task waits.
 _PAUSE_SECONDS = 0.001
 _IDLE_PAUSE_SECONDS = 0.006
-_ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
+_MIN_BUFFER_BYTES = 4 << 20  # a smaller buffer would overflow while reading is postponed
 _MAX_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
-_FEW = 64  # addresses that the kernel's filter is compiled for at once
-_SETTLE_SECONDS = 0.1  # for more, it is compiled when the addresses have not changed for this time
+_FEW = 64  # up to this many watched addresses, each change gets a new filter immediately
+_SETTLE_SECONDS = 0.1  # with more addresses, the filter waits until they have not changed for this long
 
 
 class Segment:
@@ -80,12 +86,12 @@ class Segment:
         self._make_filter = partial(claims_filter, with_marked=with_marked, by_target=hears_questions)
         self._on_claim = heard
         self._keep_open = keep_open
-        self._releases: list[Callable[[], None]] = []
+        self._releases: list[Callable[[], None]] = []  # each undoes one call of `keep_open`
         self.set_rate(rate)
         self._watched: dict[int, Counter[IPAddress]] = {ETHERTYPE_ARP: Counter(), ETHERTYPE_IPV6: Counter()}
         self._sockets: dict[int, socket.socket] = {}
-        self._unsettled: set[int] = set()  # ethertypes whose filter passes more than the watched addresses
-        self._behind: set[socket.socket] = set()  # sockets in which frames were left to wait
+        self._wide_filters: set[int] = set()  # ethertypes whose filter passes more than the watched addresses
+        self._postponed: set[socket.socket] = set()  # sockets in which frames were left to wait
         self._changed = Event()
         self._catching_up = Lock(fast_acquire=True)
         self._scope = CancelScope()
@@ -171,7 +177,7 @@ class Segment:
         try:
             with self._scope:
                 async with create_task_group() as tg:
-                    tg.start_soon(self._settle)
+                    tg.start_soon(self._narrow_filters)
                     for each in opened:
                         tg.start_soon(self._listen, each)
         finally:
@@ -183,18 +189,19 @@ class Segment:
 
     async def catch_up(self) -> None:
         """Process the claims whose reading was postponed."""
-        for opened in tuple(self._behind):
+        for opened in tuple(self._postponed):
             async with self._catching_up:  # many concurrent readers would stall the event loop
                 await self._read_all(opened, _PAUSE_SECONDS)
 
     async def _read_all(self, opened: socket.socket, pause_seconds: float) -> None:
-        for _ in range(_MAX_WAITING // _READS):
-            if not self.is_open or self._read_some(opened) < _READS:
+        for _ in range(_MAX_WAITING // _READS_PER_TURN):
+            if not self.is_open or self._read_some(opened) < _READS_PER_TURN:
                 break
             await sleep(pause_seconds)
 
     async def _listen(self, opened: socket.socket) -> None:
-        has_room = opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= _ROOMY_BYTES
+        """Read a socket until cancelled, and postpone the reading when many frames arrive within a short time."""
+        has_room = opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= _MIN_BUFFER_BYTES
         count = 0
         since = -math.inf
         while True:
@@ -204,15 +211,15 @@ class Segment:
                 count = 0
                 since = now
             count += self._read_some(opened)
-            if count >= _READS:
-                self._behind.add(opened)
+            if count >= _READS_PER_TURN:
+                self._postponed.add(opened)
                 await sleep(_DEFER_SECONDS if has_room else 0)
                 await self._read_all(opened, _IDLE_PAUSE_SECONDS if has_room else _PAUSE_SECONDS)
-                self._behind.discard(opened)
+                self._postponed.discard(opened)
 
     def _read_some(self, opened: socket.socket) -> int:
-        """Read and process up to _READS frames; return how many there were."""
-        for count in range(_READS):
+        """Read and process up to _READS_PER_TURN frames; return how many there were."""
+        for count in range(_READS_PER_TURN):
             try:
                 frame = opened.recv(256)
             except BlockingIOError:
@@ -227,7 +234,7 @@ class Segment:
                 claim = claim._replace(address=on_link(claim.address, self.device.ifindex))
             if (self._with_marked and claim.marks) or claim.address in self._watched[ethertype_of(claim.address)]:
                 self._on_claim(claim)
-        return _READS
+        return _READS_PER_TURN
 
     def _filter(self, ethertype: int) -> None:
         """Set the kernel's filter to pass the claims of the watched addresses.
@@ -240,33 +247,33 @@ class Segment:
         watched = self._watched[ethertype].keys()
         if len(watched) <= _FEW:
             attach(self._sockets[ethertype], self._make_filter(ethertype, watched))
-            self._unsettled.discard(ethertype)
+            self._wide_filters.discard(ethertype)
             return
-        if ethertype not in self._unsettled:
+        if ethertype not in self._wide_filters:
             attach(self._sockets[ethertype], every_claim_filter(ethertype))
-            self._unsettled.add(ethertype)
+            self._wide_filters.add(ethertype)
         self._changed.set()
 
-    async def _settle(self) -> None:
+    async def _narrow_filters(self) -> None:
         """Narrow the filter to the watched addresses, when these have not changed for a while."""
         while True:
             await self._changed.wait()
             while self._changed.is_set():
                 self._changed = Event()
                 await sleep(_SETTLE_SECONDS)
-            for ethertype in tuple(self._unsettled):
-                self._unsettled.discard(ethertype)
+            for ethertype in tuple(self._wide_filters):
+                self._wide_filters.discard(ethertype)
                 program = self._make_filter(ethertype, self._watched[ethertype].keys())
                 try:
                     attach(self._sockets[ethertype], program)
-                except OSError as error:  # more than that is heard then
+                except OSError as error:  # harmless: the filter passes too much
                     _logger.debug("device=%s: the filter cannot be changed: %s", self.device.name, error)
 
 
 class Segments(dict[int, Segment]):
-    """The segments of one instance, by interface index, because a name may change or pass to another interface.
+    """The open segments, by interface index, because a name may change or pass to another interface.
 
-    :param tasks: the instance's task group, which reads the sockets.
+    :param tasks: the task group that reads the sockets.
     :param make: makes the segment of an interface, not opened.
     """
 

@@ -1,9 +1,16 @@
-"""The fence of one instance: which groups it lets through, and until when. Synchronous; runs in the kernel thread.
+"""The fence: nftables rules that block a virtual IP unless this node has a valid lease, to prevent a split brain.
+
+Addresses belong to groups, which fail over together. A group is *open* (its traffic passes) while two *keys* exist:
+elements of an nftables set that the kernel expires by itself. A *gate* is a pair of keys that opens all groups of one
+lease. Keys are written by *orders*: control packets on `lo` that make a rule change the set (`orders.py`). For a
+*parked* address, which another program keeps on every node, the fence blocks only ARP and NDP.
 
 The guarantee: no group is open after the `valid_until` that it was renewed for, however long the process stops.
 `keys.py` explains how. A group may close earlier: by `MARGIN_SECONDS`, plus up to a fifteenth of its lifetime (a
 seventh if the lifetime exceeds a second). If another program removes the tables or loads a saved copy of them, nothing
 is fenced until `check` or the next renewal has restored them.
+
+All methods block, so `_upkeep/kernel.py` calls them in a thread of its own.
 """
 
 from __future__ import annotations
@@ -52,7 +59,7 @@ _PROBE = "probe"
 #: this name.
 _LEFT = "left #1"
 _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
-_FIRST_ORDER_SECONDS = 2.0  # a busy machine must not be taken for one without a fence
+_FIRST_ORDER_SECONDS = 2.0  # long, so that a busy machine does not seem to lack a working fence
 
 
 class FenceError(Exception):
@@ -60,7 +67,7 @@ class FenceError(Exception):
 
 
 class Fence:
-    """The fence of one instance of kubevip. Groups and addresses are closed until they are renewed.
+    """The fence of one kubevip daemon. Groups and addresses are closed until they are renewed.
 
     :param clock: returns the time, in seconds, on the clock of `valid_until`. Only tests replace it.
     :raises OSError: EPERM without CAP_NET_RAW.
@@ -73,12 +80,12 @@ class Fence:
         self._netlink = netlink
         self._clock = clock
         self._orders = orders or Orders(netlink, netlink.table)
-        self._secret = b""
+        self._secret = b""  # the tables accept only orders that carry these bytes
         self._groups = _gates()
         self._keys = Keys(self._groups, self._carry_out, clock)
         self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
         self._unclosed: Collection[str] = ()  # groups that may be open because the kernel refused a change
-        self._has_shared_chains = False
+        self._has_shared_chains = False  # whether the chains for groups without their own exist
         self._parked: set[bytes] = set()
         self.installs = 0
         """How often the tables were installed, which closes all groups."""
@@ -181,7 +188,7 @@ class Fence:
         :raises OSError: when the kernel lacks something.
         """
         self.add([(_PROBE, b"")])
-        for seconds in _PROBE_SECONDS:  # on a busy machine a short one may be over before it is open
+        for seconds in _PROBE_SECONDS:  # on a busy machine, a short lifetime may end before the group opens
             if _PROBE in self.renew({_PROBE: self._clock() + seconds + MARGIN_SECONDS}).opened:
                 break
         else:
@@ -310,9 +317,9 @@ class Fence:
         """
         known = self._unclosed = [name for name in dict.fromkeys((*self._unclosed, *names)) if name in self._groups]
         by_own_keys = [name for name in known if self._groups[name].gate is None and self._groups[name].has_chains]
-        led = [name for name in known if self._groups[name].gate is not None]
-        if led:
-            self._set_gates(dict.fromkeys(led))
+        gated = [name for name in known if self._groups[name].gate is not None]
+        if gated:
+            self._set_gates(dict.fromkeys(gated))
         self._keys.close(by_own_keys)
         self._unclosed = ()
 
@@ -353,13 +360,13 @@ class Fence:
         try:
             self.close(self._unclosed)
         except OSError:
-            tied = [(self._groups[name], self._groups[name].gate) for name in self._unclosed]
-            for group, _ in tied:
+            previous_gates = [(self._groups[name], self._groups[name].gate) for name in self._unclosed]
+            for group, _ in previous_gates:
                 group.gate = None
             try:
                 self.install()
             except OSError:
-                for group, gate in tied:
+                for group, gate in previous_gates:
                     group.gate = gate
                 raise
             self._unclosed = ()

@@ -1,7 +1,9 @@
 """Detects which nf_tables feature a kernel lacks, and writes a reduced fence if it only lacks the family `arp`.
 
-The reduced fence has only the `inet` table. It blocks neighbour discovery and all IP packets to an address, but not
-ARP. So the node also takes the precautions of a node without a fence.
+The fence is the set of nftables rules that block a virtual IP unless this node has a valid lease. It normally has an
+`arp` table and an `inet` table. The reduced fence has only the `inet` table. It blocks neighbour discovery and all IP
+packets to an address, but not ARP. So the node also takes the precautions of a node without a fence, such as short
+address lifetimes.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ def find_missing_option() -> str:
     except OSError:
         return "CONFIG_NF_TABLES"
     with netlink:
-        for option, family, rules in _NEEDS:
+        for option, family, rules in _NEEDS:  # each transaction adds a table, tries the rules, and deletes the table
             add, delete = nft.remove_table(family, _TRIAL)
             try:
                 netlink.commit([add, *nft.add_chain(family, _TRIAL, "trial", rules, nft.hook("filter", 0, 0)), delete])

@@ -1,4 +1,8 @@
-"""The timed keys that open a group or a gate of the fence, and the protocol that renews them.
+"""Renews the keys of the fence, which is the set of nftables rules that block a virtual IP without a valid lease.
+
+A key is an element of an nftables set that the kernel removes when its lifetime ends. The rules let the traffic of a
+group of virtual IPs pass (the group is "open") only while its keys exist. A gate has keys like a group, but opens all
+groups that share one lease. `fence.py` calls this module at each renewal of a lease.
 
 **The guarantee.** No stop of the process, at any instruction and for any time, leaves a group open after its lease.
 
@@ -15,7 +19,7 @@ to be absent or to end within the lease, and no order for it is under way. The o
     3. The spare is the guard from now on. Write the former guard. If that comes late, the new guard ends in time.
 
 So no order ever writes the guard. A closed group has no keys, which makes either one a guard, and is opened by the same
-steps. A group is open without a gap as long as step 3 comes before the former guard ends.
+steps. A group stays open without interruption as long as step 3 comes before the former guard ends.
 
 An order that the kernel does not confirm may still arrive, and would then write a key that has become the guard. So
 the fence sends no further order to those tables: it replaces them by closed ones with another secret.
@@ -58,7 +62,7 @@ class FencedGroup:
     guard_ends_by: float = 0.0
     """The latest time at which the guard key expires; 0 if the group is closed."""
     open_until: float = 0.0
-    """Until when both keys are alive, give or take a tick."""
+    """Until when both keys are alive, to within one tick (jiffy) of the kernel."""
 
     @property
     def chains(self) -> int:
@@ -72,7 +76,7 @@ class FencedGroup:
 
 
 class Renewal(NamedTuple):
-    """Which groups are open after a renewal, and which of them had run out before it reached the kernel."""
+    """Which groups are open after a renewal, and which had `lapsed`: expired before the renewal arrived."""
 
     opened: frozenset[str]
     lapsed: frozenset[str] = frozenset()
@@ -112,22 +116,25 @@ class Keys:
                     lifetimes[name] = ms
             if not lifetimes:
                 break
+
             if not self._write_spares(lifetimes):  # step 1
                 opened.clear()
                 continue
+
             now = self._clock()  # step 2
             slack = 2 * (now - began)  # if this attempt took too long, the next one allows for that
             for name, ms in lifetimes.items():
                 groups[name].open_until = min(groups[name].open_until, began + ms / 1000)
-            sound = {name: ms for name, ms in lifetimes.items() if ends_by(now, ms) <= until[name]}
-            for name, ms in sound.items():
+            in_time = {name: ms for name, ms in lifetimes.items() if ends_by(now, ms) <= until[name]}
+            for name, ms in in_time.items():
                 groups[name].guard ^= 1
                 groups[name].guard_ends_by = ends_by(now, ms)
-            if not self._write_spares(sound):  # step 3
+
+            if not self._write_spares(in_time):  # step 3
                 opened.clear()
                 continue
             now = self._clock()
-            for name, ms in sound.items():
+            for name, ms in in_time.items():
                 if 0 < groups[name].open_until <= now:
                     lapsed.add(name)
                 groups[name].open_until = began + ms / 1000
@@ -135,6 +142,7 @@ class Keys:
                     opened.add(name)
             if len(opened) == len(groups):  # nearly always
                 break
+
         if not self.close(name for name, group in groups.items() if name not in opened and group.guard_ends_by):
             opened.clear()
         return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
@@ -148,6 +156,7 @@ class Keys:
         return is_done
 
     def _write_spares(self, lifetimes_ms: Mapping[str, int]) -> bool:
+        """Give the spare key of each group a lifetime. Return False if the tables had to be replaced."""
         groups = self._groups
         return self._carry_out([order(ms, groups[it].number, groups[it].guard ^ 1) for it, ms in lifetimes_ms.items()])
 

@@ -1,6 +1,9 @@
-"""Describes the fence to the next process in an upgrade, and converts the tables of earlier releases.
+"""Passes the fence to the next process in an upgrade without downtime, and converts the tables of earlier releases.
 
-A release that does not know a table layout installs new, closed tables, and adds its addresses again.
+The fence is the set of nftables rules that block a group of virtual IPs unless the group's keys exist. A key is a set
+element that expires with the lease (`keys.py`). A "layout" is a version of the structure of these tables.
+`Fence.describe` and `Fence.adopt` call this module. A release that does not know a layout installs new, closed tables,
+and adds its addresses again.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._fence.tables import FenceTables
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
-#: Layouts 1 and 2 are renewed by transactions, and layout 2 adds shared chains. Layout 3 is renewed by orders.
+#: Layouts 1 and 2 are renewed by transactions, and layout 2 adds shared chains. Layout 3 is renewed by control packets
+#: (`orders.py`).
 FIRST_LAYOUT = 1
 SHARING_LAYOUT = 2
 LAYOUT = 3
@@ -41,7 +45,7 @@ def describe_groups(groups: Mapping[str, FencedGroup]) -> dict[str, object]:
 
 
 def read_group(group: Mapping[str, Any]) -> FencedGroup:
-    """Return a group of such a description, of any layout."""
+    """Rebuild one group from the output of `describe_groups`, of any layout."""
     known: dict[str, Any] = {name: group[name] for name in group.keys() & fields_dict(FencedGroup).keys()}
     known["addresses"] = read_addresses(group["addresses"])
     return FencedGroup(**known)
@@ -72,6 +76,7 @@ def copy_keys(
             now = clock()
             left = min(netlink.seconds_left(family, tables.name, "alive", key) for family in FAMILIES)
             old_ends[name] = now + left - TICK_SECONDS
+
     began = clock()
     left_ms = {name: int((end - began - _COPY_SECONDS - MARGIN_SECONDS) * 1000) for name, end in old_ends.items()}
     lifetimes = {name: ms for name, ms in left_ms.items() if ms > MARGIN_SECONDS * 1000}

@@ -1,8 +1,12 @@
-"""Sends orders to both tables of a fence, and waits until the kernel has executed them. Standard library only.
+"""Changes nftables sets by sending control packets, and waits until the kernel has applied them.
 
-An order is a control packet on `lo` that makes a rule change a set (`kubevip_netfilter.nftables_orders`). Each table
-counts the orders that it has executed, and this module compares that counter with the number sent. Reading a counter is
-not a transaction, and does not wait for one.
+The fence (the nftables rules that block a virtual IP without a valid lease) is renewed many times a second. A normal
+nftables transaction would have to wait while another program loads its rules. So the fence is renewed by "orders":
+packets on `lo` that make a rule change a set (`kubevip_netfilter.nftables_orders`).
+
+Each of the fence's two tables counts the orders that it has executed, and this module compares that counter with the
+number sent. Reading a counter is not a transaction, and does not wait for one. Only the standard library is used,
+because the keeper (the parent process that cleans up after a crash) imports this module too.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ if TYPE_CHECKING:
 #: the frame to ksoftirqd, and drops it when netdev_max_backlog (1,000) frames wait.
 TIMEOUT_SECONDS = 0.05
 _FIRST_PAUSE_SECONDS = 0.00005
-_AT_ONCE = 128
+_CHUNK_SIZE = 128
 
 
 class Orders:
@@ -49,7 +53,8 @@ class Orders:
         self._sleep = sleep
         self._families = families
         self.sockets = [open_socket(family) for family in families]
-        self._sent: Sequence[int | None] | None = None  # by family; None: an order may be under way
+        # The expected counter of each table; None while an order may be in flight.
+        self._sent: Sequence[int | None] | None = None
 
     def begin(self, secret: bytes) -> None:
         """Send all further orders to the tables that have this secret. No order to them may be in flight."""
@@ -60,19 +65,19 @@ class Orders:
 
     def carry_out(self, orders: Sequence[bytes], timeout_seconds: float = TIMEOUT_SECONDS) -> bool:
         """Return whether both tables have carried out all orders. After one failure nothing is sent until `begin`."""
-        for start in range(0, len(orders), _AT_ONCE):
+        for start in range(0, len(orders), _CHUNK_SIZE):
             sent = self._sent
             self._sent = None
             if sent is None:
                 return False
-            some = orders[start : start + _AT_ONCE]
+            chunk = orders[start : start + _CHUNK_SIZE]
             try:
                 for sock in self.sockets:
-                    for order in some:
+                    for order in chunk:
                         sock.order(order)
             except OSError:
                 return False
-            sent = [(count or 0) + len(some) for count in sent]
+            sent = [(count or 0) + len(chunk) for count in sent]
             if not self._wait_for(sent, timeout_seconds):
                 return False
             self._sent = sent

@@ -1,4 +1,8 @@
-"""Encodes the tables of a fence, all changes to them, and their orders. Pure, standard library only.
+"""Encodes the nftables tables of the fence, and all changes to them, as netlink messages. No I/O.
+
+The fence blocks a virtual IP unless this node has a valid lease. Addresses belong to groups. A group is "open" while
+its two keys exist: set elements that the kernel expires when the lease ends. `fence.py` sends what this module encodes.
+Only the standard library is used, because the cleanup action after a crash imports this module too.
 
 A fence consists of two tables with one name, `arp NAME` and `inet NAME`. They contain:
 
@@ -65,6 +69,7 @@ _LONGEST_MS = 45_000
 
 
 def _lifetimes_ms() -> Iterator[int]:
+    """Yield lifetimes in whole jiffies that grow by 7 % a step, and by 15 % from one second on."""
     ticks = math.ceil(max(2, 0.008 / TICK_SECONDS - 0.1))  # the kernel takes less than a tick for "none"
     while (milliseconds := math.ceil(ticks * TICK_SECONDS * 1000)) < _LONGEST_MS:
         yield milliseconds
@@ -156,7 +161,9 @@ _BASE_CHAINS = {
 #: The base chain whose first rule takes the orders.
 TAKES_ORDERS = {ARP: "input", INET: "output"}
 
-# The sets that hold an address, by the size of its key: family, name, and the first letter of the target chain.
+# The sets that hold an address, by the size of its key (4: IPv4, 16: IPv6, 20: link-local IPv6 with its interface).
+# Each set is given as its family, its name, and the first letter of the target chain ("" if it is not a map).
+# _ANSWERS block the ARP and NDP answers for the address, and _PACKETS block the IP packets to it.
 _ANSWERS: _Memberships = {
     4: ((ARP, "claims", ""), (ARP, "group4", "g")),
     16: ((INET, "target6", "n"),),
@@ -189,6 +196,7 @@ def key_in_set(group: int, which: int) -> bytes:
 
 
 def _passes_by_keys(group: int) -> bytes:
+    """Return the rule that accepts a packet while both keys of a group or a gate exist."""
     return b"".join(nft.constant(group << 1 | slot) + nft.is_in(OPEN) for slot in (0, 1)) + nft.verdict(nft.ACCEPT)
 
 
@@ -197,6 +205,8 @@ _PASSES_BY_GATES = tuple(nft.is_in(LED) + _passes_by_keys(gate) for gate in GATE
 
 @cache
 def _rules_for_orders(family: int) -> list[bytes]:
+    """Return the rules of the chain `orders`, which has one rule for each kind of order and each lifetime."""
+
     def rule(what: int, action: bytes) -> bytes:
         is_asked = load_word(family, 0) + nft.equals(struct.pack("!I", what))
         return is_asked + load_word(family, 1) + action + nft.verdict(nft.GOTO, DONE)
@@ -265,9 +275,8 @@ class FenceTables:
         changes = self.add_keys({})
         for size, key_type in _KEY_TYPES.items():
             for family, name, goto in (*_ANSWERS[size], *_PACKETS[size]):
-                flags, verdicts = (
-                    (nft.SET_MAP, nft.number(uapi.NFTA_SET_DATA_TYPE, nft.TYPE_VERDICT)) if goto else (0, b"")
-                )
+                flags = nft.SET_MAP if goto else 0
+                verdicts = nft.number(uapi.NFTA_SET_DATA_TYPE, nft.TYPE_VERDICT) if goto else b""
                 changes.append(sets.add_set(family, self.name, name, key_type, size, flags, verdicts))
         for family in FAMILIES:
             changes.append(sets.add_set(family, self.name, LED, nft.TYPE_MARK, 4, sets.DYNAMIC))
@@ -275,7 +284,9 @@ class FenceTables:
             changes += nft.add_chain(family, self.name, DONE, (ACCEPT_IN_A_COPY, nft.expression("counter") + _DROPS))
             changes += nft.add_chain(family, self.name, ORDERS, _rules_for_orders(family))
             for name, hook, rules in _BASE_CHAINS[family]:
-                first = [is_order(family, secret) + nft.verdict(nft.GOTO, ORDERS)] * (name == TAKES_ORDERS[family])
+                first: list[bytes] = []
+                if name == TAKES_ORDERS[family]:
+                    first.append(is_order(family, secret) + nft.verdict(nft.GOTO, ORDERS))
                 changes += nft.add_chain(family, self.name, name, (*first, *rules), nft.hook("filter", hook, PRIORITY))
         return changes
 
@@ -301,10 +312,11 @@ class FenceTables:
         return gates + self._chains(CLOSED, [])
 
     def _chains(self, group: int, passes: list[bytes]) -> list[Change]:
+        """Add the three chains of a group. Each accepts a packet by one of the rules `passes`, or else drops it."""
         passes = [*passes, ACCEPT_IN_A_COPY]
         return [
             *nft.add_chain(ARP, self.name, f"g{group}", (*passes, _DROPS)),
-            # without `fib` a follower that routes traffic for the address would drop it
+            # without `fib` a standby node that routes traffic for the address would drop it
             *nft.add_chain(INET, self.name, f"g{group}", (*passes, _DROPS_FOR_THIS_HOST)),
             *nft.add_chain(INET, self.name, f"n{group}", (*passes, _DROPS)),
         ]
@@ -312,7 +324,8 @@ class FenceTables:
     def add_addresses(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes] = ()) -> list[Change]:
         """Fence addresses, given by their keys (`key_of`), each with its group.
 
-        This machine stops answering ARP and NDP for all of them. Packets to `parked` ones still pass.
+        This machine stops answering ARP and NDP for all of them. Packets to `parked` ones, which another program
+        keeps on this machine, still pass.
         """
         stopped = [(group, key) for group, key in members if key not in parked]
         return self._members(nft.NEWSETELEM, _ANSWERS, members) + self.stop_packets(stopped)
@@ -359,19 +372,22 @@ class FenceTables:
         ]
 
     def _members(self, kind: int, memberships: _Memberships, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        alike: dict[tuple[int, int], list[bytes]] = {}
+        """Return the changes that add addresses to their sets, or delete them, as `kind` says."""
+        by_group_and_size: dict[tuple[int, int], list[bytes]] = {}
         for group, packed in members:
-            alike.setdefault((group, len(packed)), []).append(packed)
-        sorted_out: dict[tuple[int, str], list[bytes]] = {}
-        for (group, size), keys in alike.items():
+            by_group_and_size.setdefault((group, len(packed)), []).append(packed)
+        by_set: dict[tuple[int, str], list[bytes]] = {}
+        for (group, size), keys in by_group_and_size.items():
             for family, name, goto in memberships[size]:
                 chain = f"{goto}{group}" if goto and kind == nft.NEWSETELEM else None
-                gap = b"\xff" * size
-                head, _, tail = nft.element(gap, goto=chain).partition(gap)  # encoded once for all of them
-                sorted_out.setdefault((family, name), []).extend([head + key + tail for key in keys])
+                placeholder = b"\xff" * size
+                head, _, tail = nft.element(placeholder, goto=chain).partition(
+                    placeholder
+                )  # encoded once for all of them
+                by_set.setdefault((family, name), []).extend([head + key + tail for key in keys])
         return [
             change
-            for (family, name), elements in sorted_out.items()
+            for (family, name), elements in by_set.items()
             for change in nft.change_elements(kind, family, self.name, name, elements)
         ]
 

@@ -1,4 +1,9 @@
-"""The interfaces and addresses of this machine, kept up to date by the kernel's events."""
+"""A cache of this machine's network interfaces ("devices") and addresses, kept up to date by netlink events.
+
+The plugins that assign and announce virtual IPs use it to find the interface of an address without a system call, and
+to learn when a link or an address changes. A "host address" has a full-length prefix (/32 or /128), as every virtual IP
+does.
+"""
 
 from __future__ import annotations
 
@@ -35,17 +40,17 @@ _READS = 32  # messages to read before other tasks get to run
 #: moving, and the longer delay lets their announcements go first too. A link event ends that delay.
 _DELAY_SECONDS = 0.005
 _MANY_DELAY_SECONDS = 0.4
-_MAX_CHUNKS = 400  # before listeners are called, if events never stop coming
+_MAX_CHUNKS = 400  # listeners are called after this many chunks, even if events never stop coming
 _RTMGRP_LINK = 0x1
 _RTMGRP_IPV4_IFADDR = 0x10
 _RTMGRP_IPV6_IFADDR = 0x100
 _BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
-_MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
+_AGGREGATE_KINDS = ("bridge", "bond", "team")  # a port of such an interface cannot have addresses that work
 
 
 def placed(vip: VirtualIP, device: Device) -> VirtualIP:
-    """Return a virtual IP with its address as the kernel's events have it on that interface."""
+    """Return the virtual IP with the interface as its scope if it is link-local, as netlink events report it."""
     address = on_link(vip.address, device.ifindex)
     return vip if address is vip.address else evolve(vip, address=address)
 
@@ -60,7 +65,7 @@ class Devices:
     def __init__(self) -> None:
         self._links: dict[int, Device] = {}
         self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by interface and prefix length
-        self._defaults = ("", "")
+        self._defaults = ("", "")  # the interfaces of the IPv4 and IPv6 default routes; "" until they are read
         self._machine: Machine | None = None  # made when asked for, forgotten when an interface or subnet changes
         self._listeners: set[Callable[[AddressEvent | Device | None], None]] = set()
         self._limiter = CapacityLimiter(1)
@@ -98,7 +103,7 @@ class Devices:
             changes = await self._apply_waiting(self._events, self._link_events)
             if changes is None:
                 known = set(self._all_addresses())
-                self._events.discard_waiting()  # it overflowed; the lost events may have undone these
+                self._events.discard_waiting()  # the socket overflowed, so the remaining events may be outdated
                 self.readings += 1
                 await self._read()
                 self._notify_listeners(None)
@@ -187,7 +192,7 @@ class Devices:
     async def machine_with_routes(self) -> Machine:
         """Return the machine with the interfaces of its default routes.
 
-        Routes can be many: ask only where they matter.
+        Reading a large routing table is slow, so call this only where the default routes matter.
         """
         if self._defaults == ("", ""):
             self._defaults = await to_thread.run_sync(read_default_devices, limiter=self._limiter)
@@ -218,7 +223,7 @@ class Devices:
                 )
             raise AnnounceError(f"virtual IP {vip.name}: this machine has no device {vip.interface}")
         master = self._links.get(device.master)
-        if master is not None and master.kind in _MASTERS_THAT_ANSWER:
+        if master is not None and master.kind in _AGGREGATE_KINDS:
             raise AnnounceError(
                 f"virtual IP {vip.name}: {device.name} is a member of the {master.kind} {master.name}; set its "
                 f"`interface` to {master.name}"

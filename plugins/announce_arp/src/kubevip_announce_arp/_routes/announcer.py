@@ -1,4 +1,9 @@
-"""Keeps the routes of the held addresses in the kernel, and removes those of all other addresses."""
+"""The announcer "virtual-routes": a plugin that adds the configured routes while this node holds a virtual IP.
+
+The core of kubevip enters `announce` for each virtual IP at the start of a tenure (one unbroken period as its holder),
+and leaves it at the end. `repair` puts missing routes back every second. If this process crashes, its parent process,
+the keeper, deletes the routes. `Host.will` registers that cleanup action.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +33,8 @@ UPGRADE_SECONDS = 30.0
 
 
 class _Holding(NamedTuple):
+    """A virtual IP that this node holds: its routes, and the callback that reports a refused route."""
+
     routes: Sequence[Route]
     tenure: Tenure
     report: Callable[[Health], None]
@@ -55,10 +62,10 @@ class VirtualRoutes:
         self._limiter = CapacityLimiter(1)
         self._holdings: dict[str, _Holding] = {}
         self._healths: dict[str, Health] = {}
-        self._held = Counter[Route]()
+        self._held = Counter[Route]()  # how many held addresses list each route
         inherited = cast("list[list[Any]]", (host.handed_over or Handover()).state.get("routes", []))  # Any: JSON
         self._leftovers = {Route(*it) for it in inherited}  # an earlier process may have left them in the kernel
-        self._sweep_at = current_time() + UPGRADE_SECONDS * bool(inherited)
+        self._sweep_at = current_time() + (UPGRADE_SECONDS if inherited else 0)
         self._known = set(self._leftovers)  # all that may be in the kernel
         self._count_in_cleanup = 0  # how many of them the keeper knows
 
@@ -139,6 +146,7 @@ class VirtualRoutes:
             self._host.will(kernel.WILL_ORDER, kernel.WILL_FUNCTION, kernel.make_will([*self._known]))
 
     async def _add(self, names: Iterable[str]) -> None:
+        """Add the routes of the named virtual IPs that are still held, and report the routes that are refused."""
         async with self._lock:
             found = ((name, self._holdings.get(name)) for name in names)
             valid = {name: it for name, it in found if it is not None and it.tenure.remaining_seconds > 0}
@@ -154,6 +162,7 @@ class VirtualRoutes:
                 holding.report(health)
 
     async def _delete(self, routes: Iterable[Route]) -> None:
+        """Delete those of the routes that no held address lists."""
         with CancelScope(shield=True):  # bounded by the timeout of the socket
             async with self._lock:
                 unheld = [it for it in routes if self._held[it] <= 0]

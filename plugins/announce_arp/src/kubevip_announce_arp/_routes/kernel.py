@@ -1,4 +1,7 @@
-"""Adds and deletes virtual routes. The keeper calls `withdraw` after a crash, so this has the standard library only.
+"""Adds and deletes, by rtnetlink, the routes that a node has while it holds a virtual IP.
+
+`announcer.py` calls these blocking functions in a thread. If kubevip crashes, its parent process, the keeper, calls
+`withdraw` as a cleanup action (a "will" in the API). So this module imports no third-party package.
 
 RFC 3549; numbers from include/uapi/linux/rtnetlink.h.
 """
@@ -71,6 +74,7 @@ def withdraw(payload: bytes) -> None:
 
 
 def _change(kind: int, flags: int, routes: Sequence[Route]) -> dict[Route, int]:
+    """Send one message of the type `kind` for each route; return the errno of each route that failed."""
     errors: dict[Route, int] = {}
     encoded: dict[Route, bytes] = {}
     for route in routes:

@@ -1,4 +1,9 @@
-"""Where an address belongs (`Placement`), and the netlink socket that adds addresses and their routes."""
+"""Adds virtual IPs to network interfaces, renews their lifetimes and removes them, through a netlink socket.
+
+`kernel.py` calls the blocking `AddressSocket` in its thread. Each address is described by a `Placement`. A group is a
+set of virtual IPs that fail over together. The fence is the set of nftables rules that block a group's addresses unless
+this node has a valid lease.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ if TYPE_CHECKING:
 #: The number of netlink messages in one write. The kernel needs about 10 ms for that many.
 MESSAGES_AT_ONCE = 500
 _BUFFER_BYTES = 1 << 20
-#: An address as the fence knows it: its group and its key.
+#: An address as the fence knows it: the name of its group, and the address as bytes (`key_of`).
 FenceMember = tuple[str, bytes]
 
 

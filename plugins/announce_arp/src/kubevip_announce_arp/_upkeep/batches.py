@@ -1,4 +1,8 @@
-"""Combines the requests that many tasks make at about the same time, because at startup there are thousands."""
+"""Combines the requests that many tasks make at about the same time into one call.
+
+At startup, thousands of tasks each prepare one virtual IP. With `Batches` they share one write of a file, or one search
+of the nftables tables, instead of making one each.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class Batches(Generic[ItemT, ResultT]):
 
     def __init__(self, work: Callable[[Sequence[ItemT]], Awaitable[ResultT]]) -> None:
         self._work = work
-        self._waiting: dict[Event, ItemT] = {}
+        self._waiting: dict[Event, ItemT] = {}  # each item, by the event that its task waits for
         self._result: list[ResultT] = []  # receives the result of the batch that is being collected
         self._has_waiting = Event()
 
@@ -50,7 +54,7 @@ class Batches(Generic[ItemT, ResultT]):
             self._result = []
             self._has_waiting = Event()
             result.append(await self._work(tuple(waiting.values())))
-            async for done in in_turns(waiting):
+            async for done in in_turns(waiting):  # lets other tasks run in between
                 done.set()
             if len(waiting) >= _MANY:
                 await sleep(_COLLECT_SECONDS)

@@ -1,4 +1,10 @@
-"""Tracks which addresses belong in the fence, assigned or not, and the fence's state for status and log."""
+"""Tracks which virtual IPs belong in the fence, and whether the fence works.
+
+The fence is the set of nftables rules that block a virtual IP unless this node has a valid lease. It lists every
+address that this node holds or could take over. `FenceMembers` queues the changes to that list, and `reconciler.py`
+passes them to the kernel in its next job (one batch of changes, applied in a thread). `FenceState` turns the outcome of
+each job into log lines and status.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +32,11 @@ class FenceMembers:
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._wanted: Counter[FenceMember] = Counter()
+        self._wanted: Counter[FenceMember] = Counter()  # how many tasks need each address fenced
         self._adding: list[tuple[FenceMember, Event]] = []
         self._removing: list[FenceMember] = []
         self._parked: dict[bytes, bool] = {}
-        self._in_progress: list[tuple[FenceMember, Event]] = []
+        self._in_progress: list[tuple[FenceMember, Event]] = []  # additions that the running job has taken
 
     @property
     def count(self) -> int:

@@ -1,4 +1,9 @@
-"""The virtual IPs that are held here: the state of each, and when their lifetimes are renewed."""
+"""The record of each virtual IP that this node holds (`Held`), and the schedule that renews their lifetimes.
+
+`reconciler.py` keeps one `Held` for each address in each tenure (one unbroken period as the holder). Addresses are
+assigned with a limited lifetime, so that the kernel removes them if kubevip dies. The fence is the set of nftables
+rules that block an address as soon as the lease expires, which is much sooner.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._upkeep.addresses import Placement
 
 _logger = logging.getLogger("kubevip.address")
-#: The pause between the parts of one round of renewals.
+#: The pause between the batches of one round of renewals.
 _PAUSE_SECONDS = 0.02
 _NOT_ADDED = Failure("not up yet")
 
@@ -46,7 +51,7 @@ class Held:
     place: Placement
     state: State = State.WANTED
     report: Callable[[Health], None] = lambda health: None
-    """The core's callback, once `announce` is entered."""
+    """Passes a changed health to kubevip's core. It does nothing until the address's task has entered `announce`."""
     removed: Event | None = None
     """Set after an attempt to remove the address; None until the removal is requested."""
     problem: Failure | None = _NOT_ADDED
@@ -56,6 +61,7 @@ class Held:
     advice: str = ""
     """A recommendation to show although the address is healthy; "" for none."""
     health: Health | None = None
+    """The health that was reported last."""
 
     @property
     def is_entered(self) -> bool:
@@ -80,6 +86,7 @@ class Held:
     def report_health(self, link_problem: str, unfenced: str, *, is_shut: bool) -> None:
         """Report the address's health if it changed.
 
+        :param unfenced: why the fence does not work; "" if it works.
         :param is_shut: whether the fence blocks the address.
         """
         if self.problem:
@@ -123,10 +130,10 @@ class Lifetimes:
             self._next_round = now + self._renew_seconds
             self._round = self._choose([each for each in held if not each.problem], now)
         count = len(self._round) if self._ends_at is None else RENEWED_AT_ONCE
-        part = self._round[:count]
+        batch = self._round[:count]
         self._round = self._round[count:]
         self.due_at = now + _PAUSE_SECONDS if self._round else self._next_round
-        return [each for each in part if not each.problem]
+        return [each for each in batch if not each.problem]
 
     def _choose(self, up: list[Held], now: float) -> list[Held]:
         """Return the addresses that expire first, including all that might expire before the next round."""

@@ -1,4 +1,8 @@
-"""Tracks the tenures of the held addresses, and decides until when the fence is open for each group.
+"""Decides until when the fence is open for each group of virtual IPs that this node holds.
+
+The fence is the set of nftables rules that block a group's addresses unless it is open. A tenure is one unbroken period
+in which this node holds a group; it lasts while the election renews its lease. `reconciler.py` asks for a plan before
+each job (one batch of changes), and the "kernel thread" makes the blocking system calls of that job.
 
 The fence is open for a group while a timed key exists in the kernel. A group normally has its own key. If an election
 renews one lease for many groups, they share a key, called a gate. A renewal then costs the same for any number of
@@ -35,7 +39,7 @@ A key, whether a group's own or a gate, is renewed either by a plan or directly 
                                                                      away, or `reopen` follows a failure
     shut      `is_shut`                      every plan, until open  `note_opened` finds it open
 
-`_moved` names the groups that the next plan has to renew or close, in any state. All of this runs in the event loop;
+`_changed` names the groups that the next plan has to renew or close, in any state. All of this runs in the event loop;
 the thread only calls `FenceKey.valid_until`.
 """
 
@@ -70,7 +74,9 @@ class FenceKey:
 
     name: str
     lasts_until: Callable[[], float]
+    """Returns the end of the tenure or the lease, by time.monotonic()."""
     stop: Callable[[], None]
+    """Stops following the tenure or the lease."""
     limit: float = math.inf
     groups: int = 0
     resting: int = 0
@@ -90,8 +96,11 @@ class HeldGroup:
     tenure: Tenure
     fence_key: FenceKey
     stop: Callable[[], None]
+    """Stops following the tenure."""
     users: int = 0
+    """How many addresses of the group are held."""
     was_blocking: bool = False
+    """Whether the group was closed early, because its end would have closed a shared gate (`_find_blocking`)."""
     is_planned: bool = False
     """Whether a plan has included the group. Until then, an open fence belongs to the previous tenure."""
 
@@ -130,8 +139,8 @@ class HeldGroups:
         self._wake = wake
         self._groups: dict[str, HeldGroup] = {}
         self._awake: dict[str, HeldGroup] = {}  # the groups that are not resting
-        self._shared: dict[Lease, FenceKey] = {}
-        self._moved: set[str] = set()
+        self._shared: dict[Lease, FenceKey] = {}  # the gate of each shared lease
+        self._changed: set[str] = set()
         self._changed_gate: set[str] = set()  # groups to close first: their former gate may serve another lease soon
         self._given_up: set[str] = set()  # groups that were given up although their lease continues
         self.inherited: set[str] = set()
@@ -167,9 +176,9 @@ class HeldGroups:
         held = self._of(tenure)
         if tenure.group in self.inherited:
             self.inherited.discard(tenure.group)
-            self._moved.add(tenure.group)
+            self._changed.add(tenure.group)
         if held is not None and (held.users == 0 or tenure.remaining_seconds <= 0):
-            self._moved.add(tenure.group)
+            self._changed.add(tenure.group)
             if not held.uses_gate:
                 held.fence_key.open_until = -math.inf
 
@@ -179,17 +188,20 @@ class HeldGroups:
         :param wanted: groups to renew in any case, if this node still holds them.
         :param named: groups to include in the plan even if they are resting.
         """
-        self._wake_groups((*self._moved, *wanted))
+        self._wake_groups((*self._changed, *wanted))
         ends = {name: one.tenure.valid_until for name, one in self._awake.items() if one.users}
         live = {name: self._awake[name] for name, end in ends.items() if end > now}
         for name in self._find_blocking(live, now):
             live.pop(name).was_blocking = True
         for held in live.values():
             held.is_planned = True
-        moved = self._moved
-        self._moved = set()
-        moved |= self._given_up - live.keys()  # these ended without a notification, and their gate is still open
+
+        changed = self._changed
+        self._changed = set()
+        changed |= self._given_up - live.keys()  # these ended without a notification, and their gate is still open
         self._given_up = {name for name, held in live.items() if held.tenure.ends_at < math.inf and held.uses_gate}
+
+        # Find the keys in use. A group that was given up limits how long its gate may stay open.
         fence_keys = {one.fence_key.name: one.fence_key for one in live.values()}
         fence_keys |= {
             gate.name: gate for lease, gate in self._shared.items() if gate.resting and lease.valid_until > now
@@ -198,13 +210,16 @@ class HeldGroups:
             fence_key.limit = math.inf
         for held in map(live.__getitem__, self._given_up):
             held.fence_key.limit = min(held.fence_key.limit, held.tenure.ends_at + self._offset)
-        renew = {live[name].fence_key.name for name in (moved | set(wanted)) & live.keys()}
+
+        renew = {live[name].fence_key.name for name in (changed | set(wanted)) & live.keys()}
         renew.update(
             name for name, fence_key in fence_keys.items() if fence_key.is_due or self._needs_renewal(fence_key, now)
         )
         for name in renew:
             fence_keys[name].is_due = False
-        close = (moved - live.keys()) | self._changed_gate
+
+        # Close the groups that have ended, and forget those without addresses.
+        close = (changed - live.keys()) | self._changed_gate
         self._changed_gate = set()
         for name in self._awake.keys() - ends.keys():
             held = self._groups.pop(name)
@@ -213,6 +228,7 @@ class HeldGroups:
             close.add(name)  # its addresses may still be waiting for removal
             if held.fence_key.name not in fence_keys:
                 close.add(held.fence_key.name)
+
         for name in named:
             if name not in self._awake and (one := self._groups.get(name)) and one.fence_key.name in fence_keys:
                 live[name] = one
@@ -259,7 +275,7 @@ class HeldGroups:
             fence_key.open_until = (
                 -math.inf if fence_key.is_shut else min(until[name] - self._offset, now + LONGEST_SECONDS)
             )
-        for name in (self._awake.keys() & opened) - self._moved:
+        for name in (self._awake.keys() & opened) - self._changed:
             held = self._awake[name]
             if held.is_planned and held.users and held.tenure.ends_at == math.inf and held.uses_gate:
                 del self._awake[name]
@@ -285,7 +301,7 @@ class HeldGroups:
             if name not in still_open:
                 fence_key.open_until = -math.inf
         self._renew_open_keys(current_time())
-        self._moved.update(self._awake)
+        self._changed.update(self._awake)
         self._wake()
 
     def stop(self) -> None:
@@ -309,11 +325,12 @@ class HeldGroups:
                 held.fence_key.resting -= 1
 
     def _follow(self, tenure: Tenure) -> HeldGroup:
+        """Start following a new tenure. Its group uses the gate of its lease if possible, or else a key of its own."""
         fence_key = self._shared.get(tenure.lease) or (self._share(tenure.lease) if tenure.shares_lease else None)
         if fence_key is None:
             # Otherwise a renewal for the previous tenure could close the fence for the new tenure.
             self._thread.stop_renewing(tenure.group)
-            stop = tenure.follow(partial(self._move, tenure.group))
+            stop = tenure.follow(partial(self._on_end_changed, tenure.group))
             return HeldGroup(tenure, FenceKey(tenure.group, partial(self._until, tenure), stop), stop)
         fence_key.groups += 1
         return HeldGroup(tenure, fence_key, tenure.follow_end(partial(self._end, tenure.group)))
@@ -338,28 +355,28 @@ class HeldGroups:
                 held.fence_key.stop()
                 self._shared.pop(held.tenure.lease, None)
 
-    def _move(self, group: str, valid_until: float) -> None:
+    def _on_end_changed(self, group: str, valid_until: float) -> None:
         """Handle a new end time of a group that has its own key: renew the key, or request a plan."""
         if valid_until > current_time() and self._thread.renews(group):
             self._thread.renew()
             return
         self._thread.stop_renewing(group)
-        self._moved.add(group)
+        self._changed.add(group)
         self._wake()
 
     def _renewed(self, lease: Lease, valid_until: float) -> None:
         """Renew all groups of a lease."""
         gate = self._shared[lease]
-        goes_on = valid_until > current_time()
-        if goes_on and self._thread.renews(gate.name):
+        is_valid = valid_until > current_time()
+        if is_valid and self._thread.renews(gate.name):
             self._thread.renew()
             if self._given_up:  # these groups limit the gate, and may have to be closed early by now
                 self._wake()
             return
         self._thread.stop_renewing(gate.name)
         gate.is_due = True
-        if not goes_on:
-            self._moved.update(name for name, held in self._groups.items() if held.fence_key is gate)
+        if not is_valid:
+            self._changed.update(name for name, held in self._groups.items() if held.fence_key is gate)
         self._wake()
 
     def _end(self, group: str) -> None:
@@ -371,7 +388,7 @@ class HeldGroups:
         self._thread.stop_renewing(fence_key.name)
         fence_key.open_until = -math.inf
         self._given_up.add(group)
-        self._moved.add(group)
+        self._changed.add(group)
         self._wake()
 
     def _needs_renewal(self, fence_key: FenceKey, now: float) -> bool:
@@ -382,7 +399,7 @@ class HeldGroups:
     def _renew_open_keys(self, now: float) -> None:
         used = {held.fence_key.name: held.fence_key for held in self._awake.values() if held.users}
         used |= {gate.name: gate for gate in self._shared.values() if gate.resting}
-        for name in self._given_up & self._moved & self._groups.keys():  # their ends are in no `limit` yet
+        for name in self._given_up & self._changed & self._groups.keys():  # their ends are in no `limit` yet
             used.pop(self._groups[name].fence_key.name, None)
         # The thread gets a copy of the current limit, because a plan lifts the limit before the groups that caused it
         # are closed.

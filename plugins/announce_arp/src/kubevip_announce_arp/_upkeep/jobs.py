@@ -1,5 +1,6 @@
-"""Gives the kernel thread one job at a time.
+"""Batches the changes to addresses and nftables rules into jobs, and runs one job at a time.
 
+`reconciler.py` queues the changes. The "kernel thread" (`kernel_thread.py`) makes the blocking system calls of a job.
 All changes that are requested while a job runs go into the next job together. So a thousand tasks that each add one
 address cause only a few writes to the kernel, and the first task does not have to wait.
 """
@@ -47,7 +48,7 @@ class JobScheduler:
         self._plan = plan
         self._has_requests = has_requests
         self._due_at = due_at
-        self._waiting_for_next: list[Event] = []
+        self._waiting_for_next: list[Event] = []  # one event for each task in `flush`
         self._waiting_for_current: list[Event] = []
         # the state of the thread
         self._is_busy = False

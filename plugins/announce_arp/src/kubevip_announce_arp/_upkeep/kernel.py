@@ -1,4 +1,9 @@
-"""All changes that the announcer `address` makes in the kernel. The kernel thread applies them, one job at a time.
+"""Makes all kernel changes for the virtual IPs of this node: addresses, their routes, and the fence.
+
+The fence is the set of nftables rules that block a group of virtual IPs unless the group is "open". A key is a set
+element that opens one group until the lease expires, and a gate is a key for all groups of one lease. `reconciler.py`
+describes each batch of changes (a job) as a `Work`. The thread of `kernel_thread.py` passes it to `Kernel.carry_out`,
+which returns an `Outcome`.
 
 Every call that can block in the kernel is here, so that none runs on the event loop. An nf_tables transaction waits
 while another program loads its rules (500 ms has been observed). An address change waits for any program that is
@@ -110,6 +115,7 @@ class Outcome:
     """The result of a job."""
 
     failed: Mapping[IPAddress, Failure] = field(factory=dict[IPAddress, Failure])
+    """Addresses that could not be added or renewed, and why."""
     still_up: Mapping[IPAddress, Failure] = field(factory=dict[IPAddress, Failure])
     """Addresses that could not be removed, and why."""
     opened: frozenset[str] = frozenset()
@@ -155,12 +161,15 @@ class Kernel:
                     fence.close(work.close)
             except OSError as error:
                 fence_errors.append(f"the fence cannot be closed: {error.strerror}")
+
         still_up = self._remove(work.remove)
         if fence is not None and (work.to_fence or work.to_unfence or work.parked):
             try:
                 self._update_members(fence, work)
             except OSError as error:
                 fence_errors.append(f"the fence cannot take an address in: {error.strerror}")
+
+        # Record the addresses on disk and open the fence first. Add the addresses only if both have worked.
         if work.owned is not None:
             try:
                 records.write_owned(self._state_dir, work.owned)
@@ -283,6 +292,7 @@ class Kernel:
         return still_up
 
     def _update_members(self, fence: Fence, work: Work) -> None:
+        """Add addresses to the fence, and take out those that are neither wanted nor assigned."""
         self._always_fenced.update(work.to_fence)
         self._always_fenced.difference_update(work.to_unfence)
         if work.parked:
@@ -297,7 +307,7 @@ class Kernel:
         self._discard(fence, [fence_member for fence_member in unwanted if fence_member not in up])
 
     def _discard(self, fence: Fence, members: Iterable[FenceMember]) -> None:
-        """Remove addresses from the fence, unless they are on standby or parked here."""
+        """Remove addresses from the fence, unless this node stands by for them or another program has them."""
         fence.discard(
             (group, key)
             for group, key in members
@@ -305,6 +315,10 @@ class Kernel:
         )
 
     def _open(self, fence: Fence, work: Work, installs: int) -> tuple[frozenset[str], frozenset[str]]:
+        """Renew the fence for a job. Return the groups that are open now, and the groups whose renewal was late.
+
+        :param installs: the value of `Fence.installs` when the job began.
+        """
         if work.put:
             fence.add(place.fence_member for place in work.put)
         if work.fence_keys:
@@ -362,6 +376,7 @@ class Kernel:
                 )
 
     def _refresh(self, work: Work) -> dict[IPAddress, Failure]:
+        """Renew the lifetimes of the addresses in `work.refresh`, and of their IPv6 routes; return the failures."""
         errors = list(self._renew(list(work.refresh), work.until, None, {}))  # an ended tenure is no failure here
         expiring = (place for place in work.refresh if place.subnet is not None and place.subnet.version == 6)
         self._add_routes(expiring, self._renewed_seconds)

@@ -1,8 +1,10 @@
-"""The single thread that changes the kernel. It runs jobs, and reports each outcome to the event loop.
+"""The single thread that makes the blocking system calls for virtual IPs, and reports each outcome to the event loop.
 
-The thread is permanent, because fetching a thread for each job would add several event loop iterations to a failover.
+The thread runs jobs: batches of changes to addresses and to the fence (`kernel.py`). It is permanent, because fetching
+a thread for each job would add several event loop iterations to a failover.
 
-The fence is renewed about twenty times a second, so renewals have a fast path. The thread receives the set of groups
+The fence is the set of nftables rules that let a group of virtual IPs pass (the group is "open") only until its lease
+expires. It is renewed about twenty times a second, so renewals have a fast path. The thread receives the set of groups
 once. After that, a renewal only wakes the thread, which reads each group's end time itself. The thread reports the
 outcome of a renewal only if it is unusual.
 """
@@ -32,7 +34,7 @@ class KernelThread:
         self._failed = failed
         self._queue: SimpleQueue[Callable[[], None] | Literal["renew", "end"]] = SimpleQueue()
         self._renewing: Mapping[str, Callable[[], float]] = {}  # replaced, never changed: the thread reads it
-        self._is_asked = False  # whether a renewal is queued; it reads the latest end times when it runs
+        self._is_renewal_queued = False  # a queued renewal reads the latest end times when it runs
 
     def carry_out(self, work: Work, done: Callable[[Outcome], None]) -> None:
         """Queue `work` behind all earlier work; `done` is called in the event-loop thread."""
@@ -67,8 +69,8 @@ class KernelThread:
 
     def renew(self) -> None:
         """Queue one renewal of the fence for all open groups, unless one is queued already."""
-        if not self._is_asked:
-            self._is_asked = True
+        if not self._is_renewal_queued:
+            self._is_renewal_queued = True
             self._queue.put("renew")
 
     async def run(self) -> None:
@@ -81,12 +83,12 @@ class KernelThread:
                 self._queue.put("end")
 
     def _work(self) -> None:
-        while (order := self._queue.get()) != "end":
-            if order != "renew":
-                order()
+        while (item := self._queue.get()) != "end":
+            if item != "renew":
+                item()
             elif (outcome := self._renew()) is not None:
                 from_thread.run_sync(self._failed, outcome)
 
     def _renew(self) -> Outcome | None:
-        self._is_asked = False  # reset first, or a request that arrives meanwhile would be lost
+        self._is_renewal_queued = False  # reset first, or a request that arrives meanwhile would be lost
         return self._kernel.renew({group: until() for group, until in self._renewing.items()})

@@ -1,9 +1,11 @@
-"""Tracks which addresses an instance owns on this machine, so that they can be removed after a crash.
+"""Tracks which addresses this kubevip daemon has assigned, so that they can be removed after a crash.
 
-Two lists exist. The record on disk is written before an address is added, and keeps the address afterwards. At startup,
-only an address in the record is treated as a leftover. The cleanup action, which the keeper runs if this process dies,
-lists only the addresses that may be assigned now. The reason is that another program may take an address once kubevip
-has removed it.
+There are two lists:
+
+- The record on disk is written before an address is added, and keeps the address afterwards. At startup, only an
+  address in the record is treated as a leftover.
+- The cleanup action (`will.py`) is what kubevip's parent process, the keeper, runs if this process dies. It lists only
+  the addresses that may be assigned now, because another program may take an address once kubevip has removed it.
 """
 
 from __future__ import annotations
@@ -25,9 +27,9 @@ if TYPE_CHECKING:
 
 
 class OwnedAddresses:
-    """The addresses of one instance. In the event-loop thread only.
+    """The addresses of this daemon. In the event-loop thread only.
 
-    :param table: the name of the fence's tables; "" without a fence.
+    :param table: the name of the fence, the nftables tables that the cleanup action closes; "" without a fence.
     """
 
     def __init__(self, host: Host, table: str) -> None:
@@ -35,8 +37,8 @@ class OwnedAddresses:
         self._table = table
         self._limiter = CapacityLimiter(1)
         self._recording = Batches(self._write_record)
-        self._owned: set[Ownership] = set()
-        self._recorded: frozenset[Ownership] = frozenset()
+        self._owned: set[Ownership] = set()  # what the next write of the record will contain
+        self._recorded: frozenset[Ownership] = frozenset()  # what the record contains
         self._in_cleanup: dict[str, int] = {}  # the interface index of each address in the cleanup action
         self._places: set[tuple[str, int]] = set()  # where this process has ever put an address, as `Placement.key`
 
@@ -48,7 +50,8 @@ class OwnedAddresses:
         """
         if not entry.is_host_address:
             return False
-        if self._in_cleanup.get(text := str(entry.address)) == entry.ifindex:
+        text = str(entry.address)
+        if self._in_cleanup.get(text) == entry.ifindex:
             return True
         return not entry.is_permanent and (text, entry.ifindex) in self._places
 
@@ -57,14 +60,18 @@ class OwnedAddresses:
         await self._recording.run()
 
     async def record(self, place: Placement) -> None:
-        """Record that this instance is to own an address.
+        """Record that this daemon is to own an address.
 
         Each write replaces the whole record, so concurrent calls share one write.
 
         :raises OSError: when it cannot be written.
         """
-        new = Ownership(place.key[0], place.device)
-        if new not in self._recorded and (error := await self._recording.submit(new)) is not None:
+        address_text, _ = place.key
+        new = Ownership(address_text, place.device)
+        if new in self._recorded:
+            return
+        error = await self._recording.submit(new)
+        if error is not None:
             raise OSError(error.errno, error.strerror, error.filename)
 
     async def _write_record(self, new: Collection[Ownership]) -> OSError | None:
@@ -82,7 +89,7 @@ class OwnedAddresses:
         """Add addresses to the cleanup action. Return the ownerships to record first, or None if all are recorded."""
         devices = {place.key: place.device for place in places}
         self._places.update(devices)
-        self._update_cleanup(dict(devices.keys()))
+        self._update_cleanup(dict(devices.keys()))  # each key is a pair of address and interface index
         new = {Ownership(text, name) for (text, _), name in devices.items() if (text, name) not in self._recorded}
         if not new:
             return None

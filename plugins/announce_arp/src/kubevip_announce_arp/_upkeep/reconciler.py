@@ -1,8 +1,12 @@
 """Keeps the held addresses on their interfaces: adds, renews, restores and removes them.
 
-A `Held` is one address in one tenure. It is in one of the states below, and only this module changes that state. This
-module queues each change to the kernel, and the kernel thread applies it in its next job (`jobs.py`). An address
-answers only while it is assigned *and* the fence is open for its group (`held_groups.py`).
+The announcer "address" (`_address/announcer.py`) calls this module for the virtual IPs that this node has won. Each
+address has a task that stays inside the announcer's `announce` for one tenure (one unbroken period as the holder).
+This module queues each change to the kernel, and a thread applies the queued changes together as a job (`jobs.py`).
+An address answers only while it is assigned *and* the fence is open for its group. The fence is the set of nftables
+rules that block an address when its lease expires (`held_groups.py`).
+
+A `Held` is one address in one tenure. It is in one of the states below, and only this module changes that state.
 
     state     assigned       meaning
     --------  -------------  ---------------------------------------------------------------------------------
@@ -108,10 +112,11 @@ class AddressReconciler:
         self.kernel = kernel
         self._offset = time.monotonic() - current_time()  # trio's clock has another origin
         self._held: dict[IPAddress, Held] = {}  # ADDING, UP or MISSING; a newer `Held` replaces an older one
+        # An ordered set of the addresses in each state that needs work.
         self._in_state: dict[State, dict[Held, None]] = {State.ADDING: {}, State.MISSING: {}, State.REMOVING: {}}
         self._to_put: dict[Held, None] = {}  # added by the next job
         self._to_move: list[Held] = []  # to be moved to the end of their interface's list, a few in each job
-        self._silenced: WeakSet[Tenure] = WeakSet()
+        self._silenced: WeakSet[Tenure] = WeakSet()  # tenures that were passed to `silence`
         self._is_check_due = True
         self._has_fence_changes = Event()
         self.fence = FenceState(table, unfenced)
@@ -166,7 +171,7 @@ class AddressReconciler:
         for held in batch:
             if held.state is State.WANTED and held.tenure not in self._silenced:
                 self._held[held.vip.address] = held
-                self._move(held, State.ADDING)
+                self._set_state(held, State.ADDING)
                 self._groups.join(held.tenure)
                 self._health.follow_link(held.place.index)
             self._to_put[held] = None
@@ -182,9 +187,9 @@ class AddressReconciler:
         return bool(self._health.link_problem(held.place.index))  # a brief flap does not count
 
     def enter(self, held: Held, report: Callable[[Health], None]) -> None:
-        """Keep a ADDING address on its interface from now on, and report its health."""
+        """Keep an ADDING address on its interface from now on, and report its health."""
         held.report = report
-        self._move(held, State.MISSING if held.problem else State.UP)
+        self._set_state(held, State.MISSING if held.problem else State.UP)
         self._health.report(held)
 
     def is_holding_on(self, index: int) -> bool:
@@ -244,8 +249,12 @@ class AddressReconciler:
         is_fenced = True
         while True:
             await self._remove([held])
-            dies_at = self._lives_until(held)
-            if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
+            expires_at = self._lives_until(held)
+            if (
+                held.problem
+                and expires_at < current_time()
+                and not self._devices.has(held.place.index, held.vip.address)
+            ):
                 self._note_removed(held, None)  # its lifetime has run out
                 self.owned_addresses.remove([held.place.address], self._held)
             if held.state is State.GONE:
@@ -255,7 +264,8 @@ class AddressReconciler:
                 logged = held.problem
                 _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, logged)
             is_fenced = is_fenced and not self.fence.problem  # a fence that failed once may be open
-            left = (give_up_at if is_fenced else max(give_up_at, dies_at + _EXPIRY_SECONDS)) - current_time()
+            deadline = give_up_at if is_fenced else max(give_up_at, expires_at + _EXPIRY_SECONDS)
+            left = deadline - current_time()
             if left <= 0 or (self._jobs.is_over and is_fenced):
                 return
             await sleep(min(pause, left))
@@ -289,7 +299,7 @@ class AddressReconciler:
 
     # States
 
-    def _move(self, held: Held, state: State) -> None:
+    def _set_state(self, held: Held, state: State) -> None:
         """Change the state of an address. No other code does."""
         if held.state in self._in_state:
             del self._in_state[held.state][held]
@@ -301,21 +311,22 @@ class AddressReconciler:
         return self._held.get(held.vip.address) is held
 
     def _release(self, held: Held) -> None:
+        """Stop holding an address, so that it no longer keeps the fence open."""
         self._groups.leave(held.tenure)
         if self._is_current(held):
             del self._held[held.vip.address]
-        self._move(held, State.RELEASED)
+        self._set_state(held, State.RELEASED)
 
     def _queue_removal(self, held: Held) -> None:
         if held.state is State.WANTED:
-            self._move(held, State.GONE)
+            self._set_state(held, State.GONE)
         elif held.state is State.ADDING or held.is_entered:
             self._release(held)
         if held.state is State.RELEASED and self._jobs.is_over:
             held.problem = held.problem or _ENDED
         elif held.state is State.RELEASED:
             held.removed = Event()
-            self._move(held, State.REMOVING)
+            self._set_state(held, State.REMOVING)
 
     async def _remove(self, batch: Collection[Held]) -> None:
         """Try once to remove addresses. Each is GONE or RELEASED afterwards."""
@@ -329,7 +340,7 @@ class AddressReconciler:
 
     def _note_removed(self, held: Held, problem: Failure | None) -> None:
         held.problem = problem
-        self._move(held, State.RELEASED if problem else State.GONE)
+        self._set_state(held, State.RELEASED if problem else State.GONE)
         if held.removed is not None:
             held.removed.set()
 
@@ -366,6 +377,7 @@ class AddressReconciler:
                 self._thread.renew()
 
     def _plan(self) -> Plan:
+        """Take all queued changes, and return them as the next job."""
         now = current_time()
         missing = self._in_state[State.MISSING]
         check = self._is_check_due
@@ -376,6 +388,8 @@ class AddressReconciler:
                     self._queue_removal(held)
         before = self._health.shared_problems()
         self._health.step_links(now)
+
+        # Choose the addresses to add, to remove and to renew.
         moving = self._next_to_move()
         self._to_put.update(dict.fromkeys(moving))
         putting = [held for held in self._to_put if self._is_current(held)]
@@ -384,6 +398,8 @@ class AddressReconciler:
         for held in removing:
             self._groups.note_removal(held.tenure)
         refresh = [held for held in self._lifetimes.take_due(now, self._held.values()) if self._is_current(held)]
+
+        # Plan the fence for their groups.
         named = {held.place.group for held in (*refresh, *missing)}
         fence_plan = self._groups.plan(now, {held.place.group for held in putting}, named)
         if check:
@@ -395,6 +411,7 @@ class AddressReconciler:
             if fence_plan.fence_keys.get(held.place.group, held.place.group) in fence_plan.renew
         ]
         putting = self._skip_down_interfaces(putting)
+
         to_fence, to_unfence = self.fence_members.next_changes(BATCH if self._held else None)
         work = Work(
             to_fence=to_fence,
@@ -413,6 +430,7 @@ class AddressReconciler:
         return Plan(work, partial(self._finish, work, putting, removing, before))
 
     def _next_to_move(self) -> list[Held]:
+        """Return the next chunk of the addresses that `move_to_end` has queued."""
         waiting = [held for held in self._to_move if self._is_current(held) and not held.problem]
         self._to_move = waiting[CHUNK_SIZE:]
         return waiting[:CHUNK_SIZE]
@@ -450,6 +468,7 @@ class AddressReconciler:
     def _finish(
         self, work: Work, put: list[Held], removed: list[Held], before: SharedProblems, outcome: Outcome
     ) -> None:
+        """Apply the outcome of a job to the states of its addresses, and report their health."""
         self.fence_members.done()
         if work:
             self._groups.note_opened(work.renew, outcome.opened, work.until)
@@ -463,7 +482,7 @@ class AddressReconciler:
             held.problem = problem
             held.put_in_reading = self._devices.readings
             if held.is_entered:
-                self._move(held, State.MISSING if problem and self._is_current(held) else State.UP)
+                self._set_state(held, State.MISSING if problem and self._is_current(held) else State.UP)
         for held in removed:
             self._note_removed(held, outcome.still_up.get(held.place.address))
         self.owned_addresses.remove((held.place.address for held in removed if not held.problem), self._held)
@@ -498,7 +517,7 @@ class AddressReconciler:
         if device is None:
             held.problem = Failure(f"this machine has no device {place.device} any more")
             if held.is_entered:
-                self._move(held, State.MISSING)
+                self._set_state(held, State.MISSING)
             return
         if device.ifindex != place.index:
             self._health.follow_link(device.ifindex, instead_of=place.index)
@@ -516,7 +535,7 @@ class AddressReconciler:
                 _logger.warning(
                     "missing vip=%s address=%s device=%s: %s", held.vip.name, held.vip.address, held.place.device, why
                 )
-            self._move(held, State.MISSING)
+            self._set_state(held, State.MISSING)
         self._put_again(held)
 
     def _put_again(self, held: Held) -> None:

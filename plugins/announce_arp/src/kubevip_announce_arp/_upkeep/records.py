@@ -1,4 +1,9 @@
-"""An instance's records on disk: the addresses that it assigned, and the addresses that were ever announced."""
+"""Reads and writes two JSON files in the state directory, which tell a restarted daemon about its virtual IPs.
+
+`owned.json` lists the addresses that the daemon assigned, so that it can remove them after a crash (`owned.py`).
+`announced.json` lists the addresses that were ever announced, because those need fewer probes for duplicates
+(`_address/known.py`). A missing or damaged file counts as empty.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ ANNOUNCED = "announced.json"
 
 
 class Ownership(NamedTuple):
-    """An address that this instance put on an interface."""
+    """An address that this daemon put on an interface."""
 
     address: str
     device: str
@@ -45,7 +50,7 @@ def write_owned(directory: Path, owned: Iterable[Ownership]) -> None:
 
 
 def read_owned(directory: Path) -> frozenset[Ownership]:
-    """Return which addresses this instance put on interfaces since the machine booted."""
+    """Return which addresses this daemon put on interfaces since the machine booted."""
     content = _read(directory / OWNED)
     if content.get("boot") != boot_id():
         return frozenset()

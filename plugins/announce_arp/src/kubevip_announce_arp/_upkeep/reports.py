@@ -1,4 +1,10 @@
-"""Reports the health of the held addresses when a link or the fence changes. Thousands are reported in chunks."""
+"""Reports the health of the virtual IPs that this node holds to kubevip's core, which may then move them away.
+
+`reconciler.py` calls this module after each batch of kernel changes. Two kinds of problem affect many addresses at
+once: a link that is down, and a fault of the fence (the nftables rules that block an address when its lease expires). A
+group is "shut" if the fence blocks it although this node holds it. Short link flaps are ignored, and thousands of
+addresses are reported in chunks so that other tasks can run.
+"""
 
 from __future__ import annotations
 
@@ -66,8 +72,8 @@ class Reports:
             await self._has_any.wait()
             with move_on_after(TRANSIENT_SECONDS):
                 await self._is_urgent.wait()
-            while some := tuple(islice(self._waiting, CHUNK_SIZE)):
-                for held in some:
+            while chunk := tuple(islice(self._waiting, CHUNK_SIZE)):
+                for held in chunk:
                     del self._waiting[held]
                     if held.is_entered:
                         self._report(held)
@@ -132,7 +138,8 @@ class HealthReports:
         for held in put:
             self.report(held)
         if now != before:
-            self.queue.queue_reports(self._held, is_transient=now._replace(shut=before.shut) == before)
+            only_shut_changed = now._replace(shut=before.shut) == before
+            self.queue.queue_reports(self._held, is_transient=only_shut_changed)
 
     def _current_problem(self, index: int) -> str:
         device = self._devices.device(index)
@@ -154,7 +161,7 @@ class CarrierFilter:
             was_bad = bool(self._seen)
             self._seen = problem
             if bool(problem) == bool(self.reported):
-                self.due_at = math.inf  # back where it was
+                self.due_at = math.inf  # the link is back in the state that was reported
                 if problem:
                     self.reported = problem
             elif bool(problem) != was_bad:

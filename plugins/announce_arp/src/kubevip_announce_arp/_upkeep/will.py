@@ -1,4 +1,8 @@
-"""The cleanup action of an instance: the keeper runs it to withdraw the addresses of a process that died.
+"""The cleanup action that withdraws the virtual IPs of a kubevip process that has crashed or hangs.
+
+The process registers `FUNCTION` and a payload from `make` through `Host.will`. Its parent process, the keeper, calls
+`withdraw` with that payload. `withdraw` first closes the fence: the nftables rules that pass an address's traffic only
+while its two keys (elements of a timed set) exist. It then removes the addresses.
 
 This module imports only the standard library and the encoders, because the calling process may have nothing else.
 """
@@ -20,7 +24,7 @@ from kubevip_netfilter.nftables_orders import secret_of
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 FUNCTION = "kubevip_announce_arp._upkeep.will:withdraw"
-ORDER = 10  # runs before the action of any election, which lets another node take over
+ORDER = 10  # the position among cleanup actions: before that of any election, which lets another node take over
 
 #: The pause before the addresses are removed, because the next holder may share this machine's CPUs.
 _QUIET_SECONDS = 0.05
@@ -48,7 +52,7 @@ def withdraw(payload: bytes) -> Iterator[None]:
     This generator yields as soon as no address answers any more. The peers wait only for that moment, because removing
     a thousand addresses takes the kernel tens of milliseconds.
 
-    :raises OSError: when the kernel refuses: something of the instance may still be up.
+    :raises OSError: when the kernel refuses: some addresses may still answer.
     """
     will = json.loads(payload)
     if will["table"] and _close(will["table"]):
@@ -87,11 +91,15 @@ def _close(table: str) -> bool:
 def _delete_keys(netlink: NftablesSocket, table: str) -> bool:
     """Delete the first keys by orders. Return whether both tables executed them, which a restored copy does not."""
     rules = netlink.rules(INET, table, TAKES_ORDERS[INET])
-    if not rules or not (secret := secret_of(rules[0])):
+    if not rules:
+        return False
+    secret = secret_of(rules[0])
+    if not secret:
         return False
     orders = Orders(netlink, table)
     _left_open.append(orders)
     orders.begin(secret)
+    # A key is its group's number, followed by one bit. The first key never exists: its order only tests the tables.
     numbers = [CLOSED << 1, *(int.from_bytes(key, sys.byteorder) for key in _keys(netlink, table))]
     return orders.carry_out([order(DELETE_KEY, number >> 1, number & 1) for number in numbers[:_MAX_ORDERS]])
 
