@@ -156,7 +156,7 @@ def test_client_never_hears_two_while_the_manual_is_followed(tmp_path: Path) -> 
             pair.wait_until(lambda: pair.holds("lb1"))
             start_both("lb2")
             pair.wait_until(lambda: "BACKUP STATE" in pair.log("lb2", "keepalived"))
-            assert "the adverts of 10.77.0.70" in pair.run("lb2", *KUBEVIP, "doctor", "config.yaml")[1]
+            assert "the advertisements of 10.77.0.70" in pair.run("lb2", *KUBEVIP, "doctor", "config.yaml")[1]
 
             replace("lb2")
             pair.wait_until(lambda: pair.leaders("lb2") == {"web": "lb1"})

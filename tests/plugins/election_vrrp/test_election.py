@@ -296,7 +296,7 @@ async def test_address_added_on_one_node_is_warned_of_and_obeyed(tmp_path, caplo
         first, second = await start_pair(segment)
         first.vips.append(evolve(VIP, name="more", address=ip_address("10.0.0.101")))
         assert await segment.watch(2) == [["n1"]]
-        assert "keepalived will ignore these adverts" in caplog.text
+        assert "keepalived will ignore these advertisements" in caplog.text
         assert second.problems() == [
             "router 51: `addresses` differs: 10.0.0.1 has also 10.0.0.101, this node has 10.0.0.100"
         ]

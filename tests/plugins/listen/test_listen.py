@@ -106,7 +106,7 @@ def test_listen_tells_a_conflict_from_a_takeover(read, frames, subjects) -> None
 
 def test_conflict_of_routers_names_the_fields_that_differ(read) -> None:
     status, text = read([advert(A), advert(B, vrid=52, authtype=1, auth1=7)] * 3, every=0.5)
-    line = "CONFLICT: 192.0.2.10 and 192.0.2.11 both claim VRRP router 51; their adverts differ in id, password"
+    line = "CONFLICT: 192.0.2.10 and 192.0.2.11 both claim VRRP router 51; their advertisements differ in id, password"
     assert (status, text.count(line)) == (1, 2)  # when it was heard, and in the summary
 
 

@@ -1,1 +1,1 @@
-"""Shared code for observers and checks: a small HTTP server and client, and tracking of group changes."""
+"""Shared code for plugins that check or report a node's state: a small HTTP server and client, and group changes."""

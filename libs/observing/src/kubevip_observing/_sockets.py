@@ -1,6 +1,7 @@
-"""Sockets that read only on demand, so that a client cannot fill this process's memory.
+"""TCP sockets for the HTTP server (`server.py`) that read only on demand, so that a client cannot fill the memory.
 
-On asyncio, anyio's accepted streams buffer everything that a client sends, even while no task is receiving.
+anyio's own streams are not used, because on asyncio they buffer everything that a client sends, even while no task is
+receiving.
 """
 
 from __future__ import annotations
@@ -48,15 +49,15 @@ class Connection:
         accepted.setblocking(False)
         self._socket = accepted
 
-    async def receive(self, most_bytes: int) -> bytes:
-        """Receive up to `most_bytes`.
+    async def receive(self, max_bytes: int) -> bytes:
+        """Receive up to `max_bytes`.
 
         :raises EndOfStream: the client has closed its side of the connection.
         """
         while True:
             await wait_readable(self._socket)
-            with _tried():
-                data = self._socket.recv(most_bytes)
+            with _translating_errors():
+                data = self._socket.recv(max_bytes)
                 if data:
                     return data
                 raise EndOfStream
@@ -66,12 +67,12 @@ class Connection:
         rest = memoryview(data)
         while rest:
             await wait_writable(self._socket)
-            with _tried():
+            with _translating_errors():
                 rest = rest[self._socket.send(rest) :]
 
     def send_eof(self) -> None:
         """Shut down the sending side, to mark the end of the response."""
-        with _tried():
+        with _translating_errors():
             self._socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
@@ -80,7 +81,7 @@ class Connection:
 
 
 @contextmanager
-def _tried() -> Generator[None]:
+def _translating_errors() -> Generator[None]:
     """Suppress `BlockingIOError`, and convert any other `OSError` into a `ConnectionError`."""
     try:
         yield

@@ -1,4 +1,8 @@
-"""Notifies an observer, in order, when this node gains or loses a group, or becomes unfit or fit for it.
+"""Turns a node's status into an ordered series of changes: it gained or lost a group, or became unfit or fit for it.
+
+A group is a set of virtual IPs that fail over together. A node is unfit for a group if it could serve none of it, for
+example because a health check fails. The plugins `exec` and `webhook` use `GroupChanges` as their observer (the object
+that kubevip's core notifies of events), and only supply the function that delivers one change.
 
 An event only triggers a read of the node's status. The changes are computed by comparing that status with the previous
 one. An observer that starts late therefore still sees the current state, and each change carries the full state of its
@@ -29,7 +33,8 @@ if TYPE_CHECKING:
 #: down, or the group was removed from the configuration.
 EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 
-_PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
+#: The events of the core that may mean a change.
+_TRIGGER_EVENTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
 
 #: The delay before a status read, which lets a failover finish, and the maximum delay before the first read.
 SETTLE_SECONDS = 0.02
@@ -37,8 +42,8 @@ FIRST_POLL_SECONDS = 1.0
 
 #: Reading the status of thousands of groups is slow. To leave CPU time for failovers, each read is followed by a pause
 #: of this multiple of its duration.
-REST_FACTOR = 5.0
-LONGEST_REST_SECONDS = 10.0
+PAUSE_FACTOR = 5.0
+MAX_PAUSE_SECONDS = 10.0
 
 #: How long the observer may take to deliver the remaining changes when it closes. The keeper (the supervising parent
 #: process) allows 10 s for the whole shutdown.
@@ -48,7 +53,7 @@ CLOSE_SECONDS = 5.0
 UPGRADE_SECONDS = 45.0
 
 #: The maximum length of the delivery queue. When the queue is full, the oldest changes are dropped.
-MOST_WAITING = 10_000
+MAX_WAITING = 10_000
 
 
 @frozen(kw_only=True)
@@ -56,7 +61,7 @@ class GroupState:
     """A group's state as this node sees it.
 
     `holder` is "" if the holder is unknown. `reason` says why this node holds the group, or why it is unfit.
-    `is_standing` is true while this node is a candidate.
+    `is_standing` is true while this node is a candidate. `fitness` is from 0 (unfit) to 100.
     """
 
     addresses: tuple[str, ...] = ()
@@ -93,16 +98,16 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
     routers = (router for election in rows(answer, "elections") for router in rows(election, "routers"))
     priorities = {text(it, "group"): int(found) for it in routers if (found := number(it, "effective_priority"))}
     states: dict[str, GroupState] = {}
-    for name, own in vips.items():
+    for name, group_vips in vips.items():
         group = groups.get(name) or GroupRow()
-        if group.is_witness:
+        if group.is_witness:  # this node only votes, and never holds the group
             continue
         # The addresses stop answering as soon as the leadership ends, but with thousands of addresses the status lists
         # them as held for some seconds longer.
-        held = next((vip for vip in own if vip.is_held and group.is_leading), None)
+        held = next((vip for vip in group_vips if vip.is_held and group.is_leading), None)
         other_holder = None if group.leader == status.node else group.leader
         states[name] = GroupState(
-            addresses=tuple(sorted(vip.address for vip in own)),
+            addresses=tuple(sorted(vip.address for vip in group_vips)),
             is_held=held is not None,
             fitness=group.fitness,
             holder=(held.holder if held else other_holder) or "",
@@ -115,7 +120,8 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
 
 def compare(before: GroupState | None, now: GroupState) -> Iterator[tuple[EventName, GroupState]]:
     """Yield the events that lead from `before` (None: the group is new) to `now`, each with the state after it."""
-    was_held, was_fit = (False, True) if before is None else (before.is_held, before.fitness > 0)
+    was_held = before is not None and before.is_held
+    was_fit = before is None or before.fitness > 0
     if before is None and not now.is_held:
         yield "started", now
     if was_fit != (now.fitness > 0):
@@ -146,19 +152,20 @@ class GroupChanges:
         self._is_busy = is_busy
         self._logger = logging.getLogger(f"kubevip.{name}")
         before: Mapping[str, object] = host.handed_over.state if host.handed_over is not None else {}
-        self._known = {name: _restore(part(before, name)) for name in before}
+        self._known = {name: _restore(part(before, name)) for name in before}  # the last state of each group
         self._resuming = set(self._known)  # groups from before the upgrade that have not resumed yet
         self._resume_by = current_time() + UPGRADE_SECONDS
-        self._waiting: deque[Change] = deque(maxlen=MOST_WAITING)
-        self._is_prompted = Event()
+        self._waiting: deque[Change] = deque(maxlen=MAX_WAITING)
+        self._read_requested = Event()
         self._has_waiting = Event()
-        self._is_closing = self._is_delivering = False
+        self._is_closing = False
+        self._is_delivering = False
         self._problem = ""
 
     def notify(self, event: kubevip.Event) -> None:
         """Schedule a status read if `event` may have changed a group."""
-        if event.name in _PROMPTS:
-            self._is_prompted.set()
+        if event.name in _TRIGGER_EVENTS:
+            self._read_requested.set()
 
     def status(self) -> Mapping[str, object]:
         """Return the number of queued changes, and the error of the last delivery if it failed."""
@@ -182,30 +189,31 @@ class GroupChanges:
         async with create_task_group() as tg:
             tg.start_soon(self._keep_delivering, delivering)
             try:
-                async with create_task_group() as looking:
-                    looking.start_soon(self._keep_looking)
+                async with create_task_group() as reading:
+                    reading.start_soon(self._keep_reading)
                     yield
-                    looking.cancel_scope.cancel()
+                    reading.cancel_scope.cancel()
             finally:
                 delivering.deadline = current_time() + CLOSE_SECONDS
                 with CancelScope(deadline=delivering.deadline, shield=True):
-                    await self._look(is_last=True)
+                    await self._read_changes(is_last=True)
                 self._is_closing = True
                 self._has_waiting.set()
 
-    async def _keep_looking(self) -> None:
+    async def _keep_reading(self) -> None:
         timeout: float | None = FIRST_POLL_SECONDS
         while True:
             with move_on_after(timeout):
-                await self._is_prompted.wait()
+                await self._read_requested.wait()
             await sleep(SETTLE_SECONDS)
-            self._is_prompted = Event()
+            self._read_requested = Event()
             began = current_time()
-            await self._look(is_last=False)
-            await sleep(min(REST_FACTOR * (current_time() - began), LONGEST_REST_SECONDS))
+            await self._read_changes(is_last=False)
+            await sleep(min(PAUSE_FACTOR * (current_time() - began), MAX_PAUSE_SECONDS))
             timeout = FIRST_POLL_SECONDS if self._resuming else None
 
-    async def _look(self, *, is_last: bool) -> None:
+    async def _read_changes(self, *, is_last: bool) -> None:
+        """Read the status, and queue the changes since the previous read. `is_last` is true at shutdown."""
         status = await self._host.status()
         found = await in_background(lambda: read_groups(status))
         if is_last or current_time() >= self._resume_by:
@@ -220,20 +228,21 @@ class GroupChanges:
             self._resuming.discard(group)
             if now is not None and now.is_standing:
                 now = self._known[group] = evolve(now, priority=now.priority or (before or now).priority)
-                self._add(group, compare(before, now))
+                self._enqueue(group, compare(before, now))
             elif before is not None and (now is None or is_last):  # otherwise the candidacy is only restarting
                 gone = evolve(self._known.pop(group), is_held=False, holder="", reason="", is_standing=False)
-                self._add(group, (*compare(before, gone), ("stopped", gone)))
+                self._enqueue(group, (*compare(before, gone), ("stopped", gone)))
 
-    def _add(self, group: str, events: Iterable[tuple[EventName, GroupState]]) -> None:
+    def _enqueue(self, group: str, events: Iterable[tuple[EventName, GroupState]]) -> None:
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
         for event, state in events:
-            if len(self._waiting) == MOST_WAITING - 1:
-                self._logger.warning("%d changes wait for delivery: the oldest are dropped", MOST_WAITING)
+            if len(self._waiting) == MAX_WAITING - 1:
+                self._logger.warning("%d changes wait for delivery: the oldest are dropped", MAX_WAITING)
             self._waiting.append(Change(event=event, group=group, state=state, at=at))
             self._has_waiting.set()
 
     async def _keep_delivering(self, scope: CancelScope) -> None:
+        """Deliver the queued changes in order, until the queue is empty at shutdown or `scope` expires."""
         with scope:
             while self._waiting or not self._is_closing:
                 if self._waiting:
@@ -259,6 +268,7 @@ class GroupChanges:
 
 
 def _restore(state: Mapping[str, object]) -> GroupState:
+    """Rebuild a group's state from the JSON that the process before an upgrade passed on."""
     return GroupState(
         addresses=tuple(map(str, items(state, "addresses"))),
         is_held=state.get("is_held") is True,

@@ -1,4 +1,7 @@
-"""A minimal HTTP client: sends one GET request over a stream, and reads a response of limited size."""
+"""A minimal HTTP client: sends one GET request over a stream, and reads a response of limited size.
+
+Health checks and the status page use it. The caller opens the connection, with or without TLS, and sets the timeout.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +58,7 @@ async def get(
         # H11's error may contain a token.
         raise ValueError("the request has characters that HTTP does not allow") from None
     await stream.send(http.send(request))
+
     status = None
     pieces = list[bytes]()
     is_whole = False
@@ -71,11 +75,12 @@ async def get(
             elif isinstance(event, h11.EndOfMessage):
                 is_whole = True
             elif event is h11.NEED_DATA:
-                if left <= 0 or not _VERSION.startswith(beginning[: len(_VERSION)]):
+                may_be_http = _VERSION.startswith(beginning[: len(_VERSION)])
+                if left <= 0 or not may_be_http:
                     break
                 data = await stream.receive(min(left, _READ_BYTES))
                 beginning = (beginning + data)[:_BEGINNING_BYTES]
-                left = left - len(data)
+                left -= len(data)
                 http.receive_data(data)
     except (h11.RemoteProtocolError, EndOfStream) as error:
         is_cut = isinstance(error, EndOfStream)

@@ -1,4 +1,4 @@
-"""Parses an observer's configuration key `listen`, such as "127.0.0.1:2112" or "[::1]:2112"."""
+"""Parses the configuration key `listen` of the plugins that serve HTTP, such as "127.0.0.1:2112" or "[::1]:2112"."""
 
 from __future__ import annotations
 
@@ -33,6 +33,6 @@ def check_listen(_: object, __: object, listen: str) -> None:
 
 
 def socket_of(listen: str) -> Socket:
-    """Return the socket that `listen` describes, for `Provider.sockets`."""
+    """Return the socket that `listen` describes, which a plugin declares to kubevip in `Provider.sockets`."""
     address, port = split(listen)
     return Socket(address=None if address.is_unspecified else address, port=Port(port))

@@ -1,4 +1,8 @@
-"""A small HTTP server. It serves one request per connection, with time and size limits for each client."""
+"""A small HTTP server. It serves one request per connection, with time and size limits for each client.
+
+It is for observers: plugins that show a node's state, such as the metrics and the status page. They enter `serving`
+with a handler that turns a `Request` into an `Answer`.
+"""
 
 from __future__ import annotations
 
@@ -117,13 +121,15 @@ def _explain(host: str, port: int, error: OSError) -> str:
 
 
 class _Clients:
+    """Serves the accepted connections, and limits how many are handled and waited for at the same time."""
+
     def __init__(
         self, answer: Callable[[Request], Awaitable[Answer]], methods: Collection[str], logger: logging.Logger
     ) -> None:
         self._answer = answer
         self._methods = methods
         self._logger = logger
-        self._requests = 0
+        self._requests = 0  # handlers that are running
         self._awaited: dict[CancelScope, None] = {}  # clients being waited for, oldest first
 
     async def serve(self, stream: Connection) -> None:
@@ -139,7 +145,7 @@ class _Clients:
                         await stream.send(self._encode(connection, answer))
                         stream.send_eof()
                         if answer.status != OK:
-                            await _read_to_the_end(stream)
+                            await _drain(stream)
         except (ConnectionError, EndOfStream):
             self._logger.debug("a client left before it had its answer")
 
@@ -217,7 +223,7 @@ def _request(head: h11.Request, body: bytes) -> Request:
     return Request(method=head.method.decode("ascii"), path=path, query=query, headers=headers, body=body)
 
 
-async def _read_to_the_end(stream: Connection) -> None:
+async def _drain(stream: Connection) -> None:
     """Discard the rest of a rejected request. Closing with unread data would reset the connection."""
     with move_on_after(PARTING_SECONDS):
         for _ in range(PARTING_READS):

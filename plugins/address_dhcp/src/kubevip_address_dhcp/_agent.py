@@ -1,6 +1,9 @@
-"""The agent "dhcp": keeps a lease for each Service that asks for 0.0.0.0, and writes it into the Service's status.
+"""Gets a DHCP lease for each Kubernetes Service that asks for the address 0.0.0.0, and writes it into the Service.
 
-The source `k8s` serves the address from that status. The next node that runs the agent continues the same lease.
+This is the agent "dhcp". An agent is a background task that kubevip runs on one elected node. It watches the Services,
+runs a DHCP client for each, and stores each lease in a condition of the Service's status. The plugin `k8s` reads the
+address from there, and serves it as a virtual IP. After a failover, the next node that runs the agent continues the
+same lease.
 """
 
 from __future__ import annotations
@@ -56,11 +59,11 @@ class DhcpAgent:
         self._reflectors: list[Reflector[KeptService]] = []
         self._services: dict[Key, KeptService] = {}
         self._running: dict[Key, _Running] = {}
-        self._waiting: dict[Key, None] = {}  # for room below `max_leases`
-        self._dirty: dict[Key, None] = {}
+        self._waiting: dict[Key, None] = {}  # Services that wait, in order, because `max_leases` is reached
+        self._dirty: dict[Key, None] = {}  # Services whose condition may have to be written
         self._wakeup = Event()
         self._failure = ""
-        self._may_patch = True
+        self._may_patch = True  # False once PATCH was forbidden and an update worked instead
 
     def status(self) -> Mapping[str, object]:
         """Return the number of leases, and the problems, for `kubevip status`."""
@@ -94,12 +97,13 @@ class DhcpAgent:
             self._dirty = {}
 
     def _on_services(self, network: Network, tg: TaskGroup, changes: Sequence[Change[KeptService]]) -> None:
+        """Apply a batch of changed Services, and then start the waiting Services for which there is room."""
         for change in changes:
             key = change.key
             request = None if change.kind is ChangeKind.DELETED else change.object.request
             if change.kind is not ChangeKind.DELETED and (request is not None or key in self._services):
                 self._services[key] = change.object
-                self._touch(key)
+                self._mark_dirty(key)
             else:
                 self._services.pop(key, None)
             self._waiting.pop(key, None)
@@ -115,14 +119,16 @@ class DhcpAgent:
         running = self._running.get(key)
         if running is not None:
             before = running.client
-            now = request if request is not None and request.uid == running.uid else None
-            if now is not None and (now.refusal or now.identity == before.identity):
+            # A Service that was deleted and created again has another UID, and does not inherit the lease.
+            current = request if request is not None and request.uid == running.uid else None
+            if current is not None and (current.refusal or current.identity == before.identity):
                 return
             self._running.pop(key).scope.cancel()
-            if now is not None and now.identity.hardware_address == before.identity.hardware_address:
+            if current is not None and current.identity.hardware_address == before.identity.hardware_address:
                 known = before.lease
             else:
                 tg.start_soon(self._release, network, before)
+
         if request is None or (request.refusal and known is None):
             return
         if len(self._running) >= self._config.max_leases and known is None:
@@ -130,11 +136,11 @@ class DhcpAgent:
             return
         client = Client(f"Service {'/'.join(key)}", request.identity, known=known, requested=request.requested)
         running = self._running[key] = _Running(request.uid, client)
-        tg.start_soon(self._keep, network, key, running)
+        tg.start_soon(self._run_client, network, key, running)
 
-    async def _keep(self, network: Network, key: Key, running: _Running) -> None:
+    async def _run_client(self, network: Network, key: Key, running: _Running) -> None:
         with running.scope:
-            await running.client.run(network, self._host.rng, partial(self._touch, key))
+            await running.client.run(network, self._host.rng, partial(self._mark_dirty, key))
 
     async def _release(self, network: Network, client: Client) -> None:
         if client.lease is None:
@@ -148,11 +154,12 @@ class DhcpAgent:
 
     # The status of Services
 
-    def _touch(self, key: Key) -> None:
+    def _mark_dirty(self, key: Key) -> None:
         self._dirty[key] = None
         self._wakeup.set()
 
     async def _write_conditions(self) -> None:
+        """Write the conditions of the changed Services, and retry failed writes, until cancelled."""
         while True:
             with move_on_after(RETRY_SECONDS if self._dirty else None):
                 await self._wakeup.wait()
@@ -181,6 +188,7 @@ class DhcpAgent:
         return make_condition(None, kept.request.refusal if kept.request is not None else "", now)
 
     async def _write_condition(self, key: Key) -> None:
+        """Write a Service's condition if it has changed: by PATCH, or by GET and PUT if PATCH is forbidden."""
         kept = self._services.get(key)
         if kept is None:
             return

@@ -1,4 +1,7 @@
-"""The settings of the agent "dhcp". They are separate because only the agent needs the Kubernetes client."""
+"""The configuration keys of the agent "dhcp", the background task that gets DHCP leases for Kubernetes Services.
+
+They are separate from `_config.py`, because only the agent needs the Kubernetes client, which may not be installed.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _HAS_CLIENT = find_spec("kubevip_k8s") is not None
 
 if TYPE_CHECKING or _HAS_CLIENT:
     from kubevip_k8s.options import ApiOptions
-else:  # the agent is still offered, so that it can report the missing package
+else:  # the agent is still registered, so that it can report the missing package
     ApiOptions = object
 
 

@@ -1,4 +1,4 @@
-"""Gets the lease of one virtual IP, and keeps it.
+"""A DHCP client that gets the lease of one virtual IP, and keeps renewing it. It never assigns the address.
 
 Every renewal is sent as the broadcast REQUEST of a rebooted client (RFC 2131 3.2). Unlike an ordinary renewal, its
 reply also reaches a node that does not hold the address. A lease lasts until it expires or is refused, even if the
@@ -36,7 +36,7 @@ log = logging.getLogger("kubevip.dhcp")
 ANSWER_SECONDS = 4.0
 #: The pauses between attempts; with the wait for an answer they reach the 64 s of RFC 2131 4.1.
 FIRST_PAUSE_SECONDS = 1.0
-LONGEST_PAUSE_SECONDS = 60.0
+MAX_PAUSE_SECONDS = 60.0
 
 
 def wall_clock() -> float:
@@ -63,6 +63,7 @@ class Client:
         self.lease = known if known is not None and known.ends_at > wall_clock() else None
         self._requested = known.address if known is not None else requested
         self._client_id = (known or identity).client_id
+        # The end of the lease, on the event loop's clock.
         self._ends_at = current_time() + (known.ends_at - wall_clock() if known is not None else 0.0)
 
     def describe_problem(self) -> ProblemDetail:
@@ -84,14 +85,15 @@ class Client:
             request = Request(kind=Kind.REQUEST, identity=evolve(self.identity, client_id=client_id), address=address)
             with suppress(OSError):  # a server that does not know the client may be silent (RFC 2131 4.3.2)
                 asked_at = current_time()
-                if (answer := await network.ask(request, rng.getrandbits(32), ANSWER_SECONDS)).kind is Kind.ACK:
+                answer = await network.ask(request, rng.getrandbits(32), ANSWER_SECONDS)
+                if answer.kind is Kind.ACK:
                     self._client_id = client_id
                     self._accept(answer, asked_at)
                     return
 
     async def run(self, network: Network, rng: Random, on_change: Callable[[], None]) -> None:
         """Keep a lease until cancelled, and never release it; call `on_change` when `lease` or `problem` may differ."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         due_at = current_time()
         while True:
             with move_on_at(self._ends_at if self.lease is not None else None) as lease_time:
@@ -133,6 +135,7 @@ class Client:
         return asked_at + answer.renewal_seconds
 
     def _accept(self, answer: Reply, asked_at: float) -> None:
+        """Store the lease that an ACK grants. `asked_at` is when the request was sent."""
         if self.lease is None or self.problem:
             log.info("%s: leased %s from %s for %d s", self.name, answer.address, answer.server, answer.lease_seconds)
         self._requested = answer.address

@@ -1,4 +1,8 @@
-"""The settings of the source "dhcp"."""
+"""The configuration keys of the source "dhcp", which adds virtual IPs whose addresses a DHCP server chooses.
+
+A source is a plugin that tells kubevip which virtual IPs exist. The docstrings of the classes and their fields are the
+text of the configuration reference.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A client's identity and its lease, as values and as stored text. Pure."""
+"""A DHCP client's identity and its lease, and the functions that validate and serialize them. No I/O.
+
+kubevip asks a DHCP server for the address of a virtual IP under an identity of its own. It stores the lease as JSON, in
+a file or in the status of a Kubernetes Service, so that a restart or another node can continue the lease.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,7 @@ def make_hardware_address(seed: str) -> str:
 def read_hardware_address(text: str) -> str:
     """Return a unicast MAC address in lower case.
 
-    :raises ValueError: when the text is none.
+    :raises ValueError: when the text is not such an address.
     """
     if not re.fullmatch(r"[0-9a-f][02468ace](:[0-9a-f]{2}){5}", text.lower()):
         raise ValueError(f'expected a unicast MAC address such as 02:00:00:12:34:56, got "{text[:40]}"')

@@ -1,7 +1,8 @@
-"""Builds the frames of a DHCP client, and reads the answers of servers (RFC 2131).
+"""Builds the Ethernet frames of a DHCP client, and parses the answers of servers (RFC 2131). No I/O.
 
-Pure. pyroute2 takes 16 MB, and most clusters have no Service that asks for a lease. So the functions import it
-themselves. `Network` has already loaded it in a thread by then.
+`_network.py` sends and receives these frames on a packet socket. pyroute2 encodes the DHCP messages. It takes 16 MB,
+and most clusters have no Service that asks for a lease, so the functions import it only when they are called. `Network`
+has already loaded it in a thread by then.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ _UDP = 17
 _ETHERNET_BYTES = 14
 _UDP_BYTES = 8
 #: Relays may drop a shorter message (RFC 1542 2.1).
-_SHORTEST_BYTES = 300
+_MIN_MESSAGE_BYTES = 300
 #: The subnet mask, and the times of lease and renewal (RFC 2132).
 _PARAMETERS = [1, 51, 58]
 #: A shorter lease would keep the client busy.
-_SHORTEST_LEASE_SECONDS = 4
+_MIN_LEASE_SECONDS = 4
 
 # The library logs each malformed option, which any machine of the network could send without end.
 logging.getLogger("pyroute2.dhcp").addFilter(lambda record: False)
@@ -102,12 +103,13 @@ def build_request(request: Request, xid: int, sender: bytes) -> bytes:
 
 def build_release(lease: Lease, xid: int, sender: bytes) -> bytes:
     """Return the frame that gives a lease back to its server (RFC 2131 4.4.6)."""
-    head = {"xid": xid, "ciaddr": str(lease.address)}
-    message = _encode(Kind.RELEASE, lease, head, {"server_id": str(lease.server)})
+    header = {"xid": xid, "ciaddr": str(lease.address)}
+    message = _encode(Kind.RELEASE, lease, header, {"server_id": str(lease.server)})
     return bytes.fromhex(lease.via.replace(":", "")) + sender + _wrap(message, lease.address, lease.server)
 
 
-def _encode(kind: Kind, client: Identity | Lease, head: dict[str, Any], options: dict[str, Any]) -> bytes:
+def _encode(kind: Kind, client: Identity | Lease, header: dict[str, Any], options: dict[str, Any]) -> bytes:
+    """Return a DHCP message with these header fields and options, and with the client's identifier."""
     from pyroute2.dhcp.dhcp4msg import dhcp4msg
 
     hardware_address = client.hardware_address
@@ -115,8 +117,8 @@ def _encode(kind: Kind, client: Identity | Lease, head: dict[str, Any], options:
     # kube-vip sends the name without a type byte, so the first letter is sent as the type.
     client_id = {"type": name[0], "key": name[1:]} if name else {"type": 1, "key": hardware_address}
     options = {"message_type": int(kind), "client_id": client_id, **options}
-    message: Any = dhcp4msg({"op": 1, "chaddr": hardware_address, **head, "options": options})  # Any: it has no types
-    return bytes(message.encode().buf).ljust(_SHORTEST_BYTES, b"\0")
+    message: Any = dhcp4msg({"op": 1, "chaddr": hardware_address, **header, "options": options})  # Any: it has no types
+    return bytes(message.encode().buf).ljust(_MIN_MESSAGE_BYTES, b"\0")
 
 
 def _wrap(message: bytes, source: IPv4Address, target: IPv4Address) -> bytes:
@@ -129,11 +131,12 @@ def _wrap(message: bytes, source: IPv4Address, target: IPv4Address) -> bytes:
 
 
 def peek_xid(frame: bytes) -> int:
-    """Return the transaction of a frame to the client's port, without decoding it."""
+    """Return the transaction ID (xid) of a frame to the client's port, without decoding it."""
     return int.from_bytes(_payload(frame)[4:8], "big")
 
 
 def _payload(frame: bytes) -> bytes:
+    """Return the UDP payload of an Ethernet frame with IPv4."""
     header_bytes = 4 * (int.from_bytes(frame[_ETHERNET_BYTES : _ETHERNET_BYTES + 1], "big") & 0x0F)
     return frame[_ETHERNET_BYTES + header_bytes + _UDP_BYTES :]
 
@@ -158,7 +161,7 @@ def read_reply(frame: bytes) -> Reply:
         raise ValueError("it is no reply")
     if kind is not Kind.NAK and (why := why_unusable(address)):
         raise ValueError(f"{address} {why}")
-    if kind is Kind.ACK and seconds < _SHORTEST_LEASE_SECONDS:
+    if kind is Kind.ACK and seconds < _MIN_LEASE_SECONDS:
         raise ValueError(f"a lease of {seconds} s is too short")
     return Reply(
         kind=kind,

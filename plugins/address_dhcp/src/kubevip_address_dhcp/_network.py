@@ -1,4 +1,8 @@
-"""Sends the requests of all clients, through one packet socket for each interface, and hands out the answers."""
+"""Sends the requests of all DHCP clients of this process, and passes each answer to the client that waits for it.
+
+kubevip runs one `Client` (`_client.py`) for each virtual IP. The clients share one packet socket for each interface. An
+answer is matched to its request by the transaction ID (xid).
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.dhcp")
 
 _SO_ATTACH_FILTER = 26
-_LARGEST_FRAME_BYTES = 2048
+_MAX_FRAME_BYTES = 2048
 #: The pauses between sent frames and between read frames. They spare the server a burst, and leave time for the
 #: election's heartbeat.
 _SEND_SECONDS = 0.005
@@ -51,14 +55,14 @@ class Network:
         self._host = host
         self._tasks = tasks
         self._sockets: dict[str, socket.socket] = {}
-        self._waiting: dict[int, tuple[Request, Latest[Reply | None]]] = {}
+        self._waiting: dict[int, tuple[Request, Latest[Reply | None]]] = {}  # by xid
         self._send_lock = Lock()
 
     async def ask(self, request: Request, xid: int, seconds: float) -> Reply:
         """Send a request once, and return its answer.
 
         :raises TimeoutError: when none comes within `seconds`.
-        :raises OSError: when the interface is missing or down, or the capability NET_RAW is.
+        :raises OSError: when the interface is missing or down, or this process lacks CAP_NET_RAW.
         """
         answer: Latest[Reply | None] = Latest(None)
         self._waiting[xid] = request, answer
@@ -79,15 +83,17 @@ class Network:
         await self._send(interface, lambda sender: build_release(lease, self._host.rng.getrandbits(32), sender))
 
     async def _send(self, interface: str, build: Callable[[bytes], bytes]) -> None:
+        """Send the frame that `build` makes from the interface's MAC address. Open the socket first if necessary."""
         async with self._send_lock:
             await sleep(_SEND_SECONDS)
             if interface not in self._sockets:
-                # In a thread, because the import would block the event loop for longer than a raft promise lasts.
+                # In a thread, because the import would block the event loop for so long that a failover could start.
                 await in_background(partial(import_module, "pyroute2.dhcp.dhcp4socket"))
                 self._sockets[interface] = _open_socket(await self._find_device(interface))
                 self._tasks.start_soon(self._read, interface)
             opened = self._sockets[interface]
-            opened.send(build(opened.getsockname()[4]))
+            *_, hardware_address = opened.getsockname()
+            opened.send(build(hardware_address))
 
     async def _find_device(self, interface: str) -> str:
         device = (await in_background(self._host.machine)).default_device4 if interface == "auto" else interface
@@ -104,7 +110,7 @@ class Network:
             while True:
                 await wait_readable(opened)
                 try:
-                    self._dispatch(opened.recv(_LARGEST_FRAME_BYTES))
+                    self._dispatch(opened.recv(_MAX_FRAME_BYTES))
                 except BlockingIOError:
                     continue
                 except OSError as error:
@@ -116,14 +122,14 @@ class Network:
         waiting = self._waiting.get(peek_xid(frame))
         if waiting is None:
             return
-        request, cell = waiting
+        request, result = waiting
         try:
             answer = read_reply(frame)
         except ValueError as error:
             log.debug("ignored an answer: %s", error)
             return
-        if cell.value is None and answer.answers(request):
-            cell.set(answer)
+        if result.value is None and answer.answers(request):
+            result.set(answer)
 
 
 def _open_socket(device: str) -> socket.socket:

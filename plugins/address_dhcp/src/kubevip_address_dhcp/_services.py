@@ -1,4 +1,8 @@
-"""Reads a Service's request for a lease, and makes the condition that holds its lease. Pure."""
+"""Reads from a Kubernetes Service whether it asks for a DHCP lease, and builds the condition that stores the lease.
+
+`_agent.py` calls these functions for each Service that it watches. A Service asks for a lease with the address 0.0.0.0.
+The lease is stored as JSON in the message of a condition in the Service's status. Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class LeaseRequest:
 
 @frozen(kw_only=True)
 class KeptService:
-    """The needed part of any Service: whether it asks for a lease, and the message of its condition."""
+    """The fields of a Service that are cached: whether it asks for a lease, and the message of its condition."""
 
     uid: str
     request: LeaseRequest | None
@@ -52,7 +56,7 @@ class KeptService:
 
 
 def read_service(service: JsonObject, config: DhcpAgentConfig) -> KeptService:
-    """Return the needed part of a Service of any type."""
+    """Return the fields to cache of a Service of any type."""
     uid = text(service, "metadata", "uid")
     message = text(condition_of(service, LEASED), "message")
     request = _read_request(service, config, uid, message) if _wants_lease(service, config) else None
@@ -68,21 +72,22 @@ def _wants_lease(service: JsonObject, config: DhcpAgentConfig) -> bool:
 
 
 def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> LeaseRequest:
+    """Build the DHCP identity of a Service from its UID, and from kube-vip's annotations if they are trusted."""
     trusted: JsonObject = service if config.trust_annotations else {}
     hardware_address = make_hardware_address(uid)
     host_name = ""
     refusal = ""
     requested = None
-    name = "hwaddr"
+    name = "hwaddr"  # the annotation that is being parsed, for the error message
     client_id = ""
     try:  # kube-vip lists a value for each address
         hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
         name = "loadbalancerHostname"
-        given = _annotation(service, name)
-        if given:
-            host_name = read_host_name(given)
+        host_annotation = _annotation(service, name)
+        if host_annotation:
+            host_name = read_host_name(host_annotation)
             if _annotation(trusted, "hwaddr"):  # kube-vip wrote it when it took a lease, under this name
-                client_id = read_client_id(given)
+                client_id = read_client_id(host_annotation)
     except ValueError as error:
         refusal = f"annotation {_PREFIX}{name}: {error}"
     with suppress(ValueError):
@@ -105,5 +110,12 @@ def make_condition(lease: Lease | None, problem: str, now: str) -> JsonObject | 
     """
     if lease is None and not problem:
         return None
-    status, reason, message = ("False", "Pending", problem) if lease is None else ("True", "Leased", write_lease(lease))
+    if lease is None:
+        status = "False"
+        reason = "Pending"
+        message = problem
+    else:
+        status = "True"
+        reason = "Leased"
+        message = write_lease(lease)
     return {"type": LEASED, "status": status, "reason": reason, "message": message, "lastTransitionTime": now}

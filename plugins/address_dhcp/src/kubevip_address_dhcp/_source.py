@@ -1,4 +1,9 @@
-"""The source "dhcp". Every node keeps the same leases, so a failover needs neither the server nor the old holder."""
+"""Gets the addresses of configured virtual IPs from a DHCP server, and publishes them to kubevip's core.
+
+This is the source "dhcp". A source is a plugin that tells kubevip which virtual IPs exist, through a `Feed`. Every node
+runs the same DHCP clients and keeps the same leases. So a failover needs neither the DHCP server nor the node that had
+the address.
+"""
 
 from __future__ import annotations
 
@@ -56,6 +61,7 @@ class DhcpSource:
             partial(_load, self._directory, [it.hardware_address for it in identities.values()])
         )
         self._clients = [Client(name, it, known=stored[it.hardware_address]) for name, it in identities.items()]
+
         published: Desired | None = None
         async with create_task_group() as tg:
             network = Network(self._host, tg)
@@ -69,9 +75,8 @@ class DhcpSource:
                     published = desired
                     feed.publish(desired)
                 leases = {it.identity.hardware_address: it.lease for it in self._clients}
-                await in_background(
-                    partial(_store, self._directory, {k: v for k, v in leases.items() if v != stored[k]})
-                )
+                changed = {client_mac: lease for client_mac, lease in leases.items() if lease != stored[client_mac]}
+                await in_background(partial(_store, self._directory, changed))
                 stored = leases
                 await self._changed.wait()
                 await sleep(GATHER_SECONDS)
@@ -102,6 +107,7 @@ def _load(directory: Path, hardware_addresses: Iterable[str]) -> dict[str, Lease
 
 
 def _store(directory: Path, leases: Mapping[str, Lease | None]) -> None:
+    """Write each lease to a file that is named after its client's MAC address. An empty file means no lease."""
     try:
         for name, lease in leases.items():
             directory.mkdir(exist_ok=True)

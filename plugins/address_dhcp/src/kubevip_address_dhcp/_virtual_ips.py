@@ -1,4 +1,8 @@
-"""Turns the entries of the source, and their addresses, into virtual IPs. Pure."""
+"""Converts the configured `addresses` of the DHCP plugin, and the addresses leased for them, into virtual IPs.
+
+The result is a `Desired`: the configuration that a plugin publishes to kubevip's core. `_source.py` builds it whenever
+a lease changes, and `kubevip check` builds it without any leases. Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ _PLACEHOLDER = IPv4Address("198.19.0.1")
 
 
 def identity_of(entry: LeasedIPConfig) -> Identity:
-    """Return the names by which the server knows an entry."""
+    """Return the MAC address, host name and client identifier by which the DHCP server knows an entry."""
     host_name = read_host_name(entry.host_name)
     hardware_address = read_hardware_address(entry.hardware_address or make_hardware_address(host_name))
     client_id = entry.host_name.partition(".")[0] if entry.identify_by_name else ""

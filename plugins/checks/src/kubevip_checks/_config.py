@@ -1,4 +1,8 @@
-"""Configuration of the checks `tcp`, `http` and `process`."""
+"""The configuration keys of the health checks `tcp`, `http` and `process`.
+
+A check tests a service on this node. While it fails, the node is "unfit", and its virtual IPs move to another node. The
+node that has a virtual IP is its "holder". The docstrings are the text of the configuration reference.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +97,7 @@ class ProcessConfig:
         if bool(self.name) == (self.pid_file is not None):
             raise ValueError("expected either name or pidFile")
         if self.name.startswith("/"):
-            raise ValueError(f"name: expected a name without its folder, such as {Path(self.name).name}")
+            raise ValueError(f"name: expected a name without its directory, such as {Path(self.name).name}")
 
 
 def show_server(server: TcpConfig) -> str:

@@ -1,4 +1,9 @@
-"""The checks `tcp` and `http`. Each probe uses a new connection, as a new client would."""
+"""The health checks `tcp` and `http`, which test a service on this node.
+
+kubevip's core calls `probe` periodically, cancels it at the check's timeout, and moves the virtual IPs away while the
+check fails. Each probe uses a new connection, as a new client would. The argument `target` is unused, because the
+configuration names the server.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_checks._config import HttpConfig, TcpConfig
 
 #: The maximum number of bytes that a probe reads. A probe does not wait for the response body.
-HEAD_LIMIT = 65536
+MAX_HEADER_BYTES = 65536
 _NO_ANSWER = "the connection ended without an answer"
 
 
@@ -76,7 +81,7 @@ class HttpCheck:
 
     async def _exchange(self, stream: ByteStream) -> Reply:
         headers = [("Host", self._config.host or show_server(self._server))]
-        return await get(stream, self._config.path, headers, most_bytes=HEAD_LIMIT, wants_body=lambda _: False)
+        return await get(stream, self._config.path, headers, most_bytes=MAX_HEADER_BYTES, wants_body=lambda _: False)
 
     def _make_context(self) -> ssl.SSLContext:
         ca_file = self._config.ca_file
@@ -87,6 +92,7 @@ class HttpCheck:
 
 
 def _explain(error: BaseException) -> str:
+    """Return a short reason for a failed connection, for the status and the log."""
     match error:
         case ssl.SSLCertVerificationError():
             return f"the certificate is refused: {error.verify_message}"

@@ -1,4 +1,9 @@
-"""The check `process`. The kernel reports the exit at once (pidfd_open(2)), so a failover waits for no polling."""
+"""The health check `process`, which passes while a given process runs on this node.
+
+kubevip's core calls `probe` periodically, and moves the virtual IPs away while the check fails. Between probes the core
+awaits the result's `wait_until_stale`. The kernel reports the exit there at once (pidfd_open(2)), so a failover does
+not wait for the next probe.
+"""
 
 from __future__ import annotations
 
@@ -74,10 +79,15 @@ def _name_of(pid: int) -> bytes | None:
         before, _, after = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")  # proc_pid_stat(5)
     except OSError:
         return None
-    return None if after[:1] in (b"Z", b"X", b"") else before.partition(b"(")[2]
+    state = after[:1]
+    if state in (b"Z", b"X", b""):
+        return None
+    _, _, name = before.partition(b"(")
+    return name
 
 
 async def _wait_for_end(pid: int) -> None:
+    """Return when the process has exited."""
     if sys.platform == "linux":
         try:
             descriptor = os.pidfd_open(pid)

@@ -1,4 +1,9 @@
-"""Registers the health checks "tcp", "http" and "process", which keep an address on a node whose service works."""
+"""Registers the health checks "tcp", "http" and "process", which keep an address on a node whose service works.
+
+Each `Provider` gives kubevip's core the configuration class of one check, and its functions for the daemon (`open`) and
+for `kubevip check` (`describe`). An `Outlook` has the facts that `describe` works from, such as the configured virtual
+IPs.
+"""
 
 from __future__ import annotations
 

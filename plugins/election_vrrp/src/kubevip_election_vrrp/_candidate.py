@@ -1,4 +1,12 @@
-"""Runs the election for one group: drives the state machine, sends its advertisements, and reports to the core."""
+"""Runs the VRRP election for one group of virtual IPs, between the state machine, the sockets and kubevip's core.
+
+`Candidate.step` runs whenever a packet arrives, a timer expires, or the node's health changes. It passes received
+advertisements to the `Router` (the state machine), sends this node's advertisement on each `Port` (one router ID on one
+interface), and reports `Leading` or `Following` through the core's `Candidacy`.
+
+The holder is the node that has the addresses, VRRP's master. A goodbye is an advertisement with priority 0. If this
+process crashes, its parent process, the keeper, blocks the addresses and sends the goodbye that `_set_cleanup` stored.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +22,7 @@ from anyio import CancelScope, create_task_group, current_time, get_cancelled_ex
 from kubevip import Cause, Following, Latest, Leading
 from kubevip_election_vrrp._network import neighbours, raw
 from kubevip_election_vrrp._port import Port
-from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, Heard, Router, State, rank_of, weigh
+from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, PeerAdvertisement, Router, State, rank_of, weigh
 
 if TYPE_CHECKING:
     from kubevip import Candidacy, Host, IPAddress, VirtualIP
@@ -31,12 +39,13 @@ _ANNOUNCE_AGAIN_SECONDS = 1.1
 
 
 class Candidate:
-    """This node's part in the election of one group. Call `wake` after changing `config` or `is_cut_off`."""
+    """This node as a candidate for one group. Call `wake` after changing `config` or `is_cut_off`."""
 
     def __init__(self, candidacy: Candidacy, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
         routers = config.routers_of(candidacy.group)
         self.config = config
         self.is_cut_off = False
+        """Whether the configured gateway does not answer, which makes this node unfit."""
         self.listens_until = -math.inf
         """Until this time the node only listens, even if it hears no holder."""
         self.ports = [Port(router, config, password, network) for router in routers]
@@ -49,7 +58,7 @@ class Candidate:
         self._candidacy = candidacy
         self._host = host
         self._network = network
-        self._max_added = 0
+        self._max_added = 0  # the highest sum of check weights so far, which a healthy peer probably has
         self.effective_priority = 0
         """The priority after the weights, also while the node is unfit and advertises a lower one."""
         self._vips: tuple[VirtualIP, ...] = ()
@@ -59,13 +68,13 @@ class Candidate:
         self._read_at = -math.inf  # when the sockets were last read
         # At the last advertisement: this node had all addresses, and heard no second holder.
         self._is_sole_holder = False
-        self._will: bytes | None = b""  # unknown: the process before this one may have left one
+        self._cleanup_payload: bytes | None = b""  # unknown: the process before this one may have left one
         self._cleanup_order = _FIRST_CLEANUP_ORDER + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
 
     async def run(self, held_until: float) -> None:
         """Take part in the election until cancelled. A holder then sends a goodbye; its addresses no longer answer.
 
-        After a crash, the keeper closes the fence, and then sends the goodbye.
+        After a crash, the keeper blocks the addresses, and then sends the goodbye.
 
         :param held_until: the process before this one has asked the backups to wait until then.
         """
@@ -96,7 +105,7 @@ class Candidate:
 
     @property
     def is_too_quick(self) -> bool:
-        """Whether a backup may take over before this node's addresses expire, which matters without a fence."""
+        """Whether a backup may take over before this node's addresses expire, which matters without nftables."""
         return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
 
     def wake(self) -> None:
@@ -134,7 +143,7 @@ class Candidate:
                 # The first router alone breaks ties: each of two nodes may have the higher address on one interface.
                 wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
                 is_silenced = advertisement.is_silenced and not self._hears_mismatch()
-                heard = Heard(
+                heard = PeerAdvertisement(
                     sender=self._name_of(source),
                     priority=advertisement.priority,
                     interval_seconds=advertisement.interval_seconds,
@@ -147,6 +156,7 @@ class Candidate:
         return any(port.hears_mismatch for port in self.ports)
 
     def _follow_vips(self) -> None:
+        """Pass the group's current virtual IPs to the ports, whose advertisements list them."""
         vips = tuple(self._candidacy.vips())
         if vips and vips != self._vips:  # a group that is being removed says goodbye with its last addresses
             self._vips = vips
@@ -154,6 +164,7 @@ class Candidate:
                 port.set_vips(vips)
 
     def _update_rank(self, now: float) -> None:
+        """Compute the priority to advertise from the configuration, the checks' weights and the node's fitness."""
         config = self.config
         candidacy = self._candidacy
         prefer = self._candidacy.placement.prefer
@@ -185,7 +196,8 @@ class Candidate:
         return all([port.send(priority, interval_seconds, is_silenced=is_silenced) for port in self.ports])
 
     def _report_following(self) -> None:
-        holder = self.router.holder  # yielding to it is no fault, though it leaves no time to withdraw
+        # Yielding to another holder is not a fault, although it leaves no time to withdraw the addresses first.
+        holder = self.router.holder
         following = Following() if holder is None else Following(leader=holder.sender, valid_until=current_time())
         if following != self._reported:
             self._reported = following
@@ -193,6 +205,7 @@ class Candidate:
             self._set_cleanup(None)
 
     def _report_leading(self, now: float) -> None:
+        """Report to the core that this node holds the group, and store the goodbye for the keeper."""
         failover = self.router.failover
         before = self._reported
         if isinstance(before, Leading) and now < before.valid_until:
@@ -217,6 +230,7 @@ class Candidate:
             vacant_until=failover.vacant_until,
         )
         self._candidacy.report(self._reported)
+
         # A holder that never got an address, for example because it was in use, cannot promise that nobody answers for
         # it.
         has_second_holder = self.router.has_second_holder(now) or self._hears_mismatch()
@@ -229,10 +243,10 @@ class Candidate:
         )
         self._set_cleanup(raw.make_will(goodbyes))
 
-    def _set_cleanup(self, will: bytes | None) -> None:
-        if will != self._will:
-            self._will = will
-            self._host.will(self._cleanup_order, raw.WILL_FUNCTION, will)
+    def _set_cleanup(self, payload: bytes | None) -> None:
+        if payload != self._cleanup_payload:
+            self._cleanup_payload = payload
+            self._host.will(self._cleanup_order, raw.WILL_FUNCTION, payload)
 
     def _holds(self) -> bool:
         return self.router.state is State.HOLDER and current_time() < self.router.valid_until
@@ -248,7 +262,7 @@ class Candidate:
                     (device, vip.address)
                     for vip in self._vips
                     if "arp" in vip.announcers
-                    and (device := machine.device_of(vip.address))  # not while the probes are still answered
+                    and (device := machine.device_of(vip.address))  # unassigned while another machine has it
                     and device == machine.device_for(vip.address, vip.interface)
                 ]
                 try:

@@ -1,4 +1,8 @@
-"""The keys of the election "vrrp"."""
+"""The configuration keys of the election "vrrp", which chooses the node that holds a group of virtual IPs by VRRP.
+
+The holder is the node that VRRP calls the master. The docstrings of the classes and their fields are the text of the
+configuration reference.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ class RouterConfig:
     def __attrs_post_init__(self) -> None:
         _check_byte("id", self.id)
         if len(self.addresses) > 255:
-            raise ValueError(f"addresses: an advert lists 255 at most, not {len(self.addresses)}")
+            raise ValueError(f"addresses: an advertisement lists 255 at most, not {len(self.addresses)}")
         if len({it.version for it in (*self.addresses, *self.peers)}) > 1:
             raise ValueError("addresses and peers of one router are all IPv4 or all IPv6; add a router for the others")
 
@@ -173,9 +177,9 @@ class VrrpConfig:
             raise ValueError(f"weight: {self.weight} is not between -253 and 253")
         if not 0 <= self.startup_delay <= 3600:
             raise ValueError(f"startupDelay: expected 0s-1h, got {self.startup_delay:g} s")
-        twice = [name for name, count in Counter(it.name.lower() for it in self.members).items() if count > 1]
-        if twice:
-            raise ValueError(f"members: two are called {twice[0]}")
+        duplicates = [name for name, count in Counter(it.name.lower() for it in self.members).items() if count > 1]
+        if duplicates:
+            raise ValueError(f"members: two are called {duplicates[0]}")
         if len({it.address is None for it in self.members}) > 1:
             raise ValueError("members: give all of them an address, or none")
         if self.unicast and (len(self.members) < 2 or self.members[0].address is None):
@@ -238,7 +242,8 @@ class VrrpConfig:
         if member is not None and member.priority is not None:
             return member.priority
         if member is not None and member.name in prefer:
-            return min(self.priority + len(prefer) - prefer.index(member.name), max(self.priority, 254))
+            bonus = len(prefer) - prefer.index(member.name)
+            return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
         return self.priority
 
     def read_password(self) -> bytes:

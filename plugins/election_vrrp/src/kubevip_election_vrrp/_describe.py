@@ -1,4 +1,9 @@
-"""Describes the election for `kubevip check` and `plan`, and listens to the segment's advertisements for `doctor`."""
+"""Describes and tests the VRRP configuration for the commands `kubevip check`, `plan` and `doctor`.
+
+`describe` says what each virtual router would send and which firewall rules it needs, and finds mistakes in the keys.
+`examine` listens on the network, and compares the peers' advertisements with this node's. Their `Outlook` argument has
+the facts to work from: the configured virtual IPs, this machine's interfaces, and the status of the daemon if one runs.
+"""
 
 from __future__ import annotations
 
@@ -44,10 +49,11 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
             problems.append(_problem("IPv6 needs version 3, whose interval is 40 s at most", "interval"))
         unknown = {it.packed for it in router.addresses} - {it.address.packed for it in vips}
         if unknown:
-            stranger = next(it for it in router.addresses if it.packed in unknown)
+            address = next(it for it in router.addresses if it.packed in unknown)
             problems.append(
-                _warning(f"{stranger} is no virtual IP of the group, so nobody holds it", *path, "addresses")
+                _warning(f"{address} is no virtual IP of the group, so nobody holds it", *path, "addresses")
             )
+
         try:
             site = find_site(router, config, vips, outlook.machine)
         except NoSite as error:
@@ -78,9 +84,9 @@ def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
 
 
 def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
-    stranger = config.explain_non_member(outlook.node_name)
-    if stranger:
-        yield _warning(stranger, "members")
+    warning = config.explain_non_member(outlook.node_name)
+    if warning:
+        yield _warning(warning, "members")
     if config.weight and len(config.members) > 1:
         best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
         unfit = weigh(best, weight=config.weight, passes_checks=False)
@@ -118,7 +124,7 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
             try:
                 await port.open()
             except NotPermittedError:
-                findings.append(Finding(fact=f"router {router.id}: this user may not listen for adverts"))
+                findings.append(Finding(fact=f"router {router.id}: this user may not listen for advertisements"))
                 return
             heard: dict[object, int] = {}
             with move_on_after(seconds if port.is_up() else 0):
@@ -134,9 +140,9 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
                 )
             elif heard:
                 senders = ", ".join(f"{source} (priority {priority})" for source, priority in heard.items())
-                findings.append(Finding(fact=f"router {router.id}: the adverts of {senders} match this file"))
+                findings.append(Finding(fact=f"router {router.id}: the advertisements of {senders} match this file"))
             elif not any(kind == "vrrp-mismatch" and str(router.id) in objects for kind, objects in known):
-                # A keepalived that drops this node's advertisements is silent for seconds, although it holds.
+                # A keepalived that drops this node's advertisements sends nothing for seconds, even as the master.
                 findings.append(Finding(fact=f"router {router.id}: no peer advertises; only a holder does"))
 
     try:

@@ -1,4 +1,9 @@
-"""An open election "vrrp": its candidates, its gateway, its status, and its part in an upgrade."""
+"""The election "vrrp" while it runs: the plugin that decides by VRRP which node holds each group of virtual IPs.
+
+kubevip's core calls `Vrrp.campaign` for each group, which runs one `Candidate`. This module has what the groups share:
+the password, the check of the gateway, the status, and the pause during an upgrade without downtime. The holder is the
+node that VRRP calls the master. An unfit node advertises a low priority, so that any fit node takes over.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.vrrp")
 
 #: At or below this interval a busy machine could lose the lease, so the process requests the lowest real-time priority.
-_LONGEST_URGENT_SECONDS = 0.2
+_MAX_REALTIME_INTERVAL_SECONDS = 0.2
 _FIFO_PRIORITY = 1
 _TOO_QUICK = "a keepalived may take over before this node has withdrawn; lengthen `interval`"
 _BACKUPS_UNSEEN = "backups send nothing, so this node cannot see whether one is alive; check the status of each node"
@@ -52,7 +57,7 @@ class NoRouter(Permanent, ElectionError):
 async def open_election(config: VrrpConfig, host: Host, network: Network | None = None) -> AsyncGenerator[Vrrp]:
     """Open the election. Sockets are opened later, for each group that this node is a candidate for.
 
-    :param network: None: this machine's.
+    :param network: replaces this machine's sockets and interfaces in tests.
     :raises NoPassword: naming the file.
     """
     try:
@@ -62,8 +67,8 @@ async def open_election(config: VrrpConfig, host: Host, network: Network | None 
     network = network or Network(read_machine=lambda: in_background(host.machine), open_link=Link)
     election = Vrrp(config, password, host, network)
     host.on_reconfigure(election.reconfigure)
-    is_urgent = config.interval_seconds <= _LONGEST_URGENT_SECONDS
-    async with host.urgent(_FIFO_PRIORITY) if is_urgent else nullcontext(), create_task_group() as tg:
+    needs_realtime = config.interval_seconds <= _MAX_REALTIME_INTERVAL_SECONDS
+    async with host.urgent(_FIFO_PRIORITY) if needs_realtime else nullcontext(), create_task_group() as tg:
         if config.gateway is not None:
             tg.start_soon(election.watch_gateway, config.gateway)
         if config.password_file is not None:
@@ -73,7 +78,10 @@ async def open_election(config: VrrpConfig, host: Host, network: Network | None 
 
 
 class Vrrp:
-    """The election; see `kubevip.abc.Election`. It is not exclusive, so every tenure `needs_probes`."""
+    """The election; see `kubevip.abc.Election`. VRRP cannot rule out a second holder.
+
+    So each new holder first probes by ARP or NDP whether the addresses are in use (`Leading.needs_probes`).
+    """
 
     follows_fitness = True
 
@@ -86,6 +94,7 @@ class Vrrp:
         self._gateway_problem = ""
         self._password_problem = ""
         before = cast("Mapping[str, float]", {} if host.handed_over is None else host.handed_over.state["held_until"])
+        # After an upgrade: until when the backups wait, for each group that the previous process held.
         self._held_until = {group: until - time.monotonic() + current_time() for group, until in before.items()}
 
     async def campaign(self, candidacy: Candidacy) -> None:
@@ -105,7 +114,7 @@ class Vrrp:
         )
         candidate.is_cut_off = bool(self._gateway_problem)
         delay = self._config.startup_delay
-        if delay:  # after it, a holder gets the usual three intervals to be heard
+        if delay:  # after the delay, a holder gets the usual three intervals to be heard
             candidate.listens_until = current_time() - read_process_age() + delay + 3 * self._config.interval_seconds
         try:
             await candidate.run(self._held_until.pop(group, -math.inf))
@@ -115,6 +124,8 @@ class Vrrp:
     def reconfigure(self, config: VrrpConfig) -> bool:
         """Apply new priorities without giving a group up; return False if anything else has changed."""
         old = self._config
+
+        # Undo the changes that can be applied, and see whether any other change remains.
         same = evolve(config, priority=old.priority, weight=old.weight, members=old.members)
         if evolve(same, startup_delay=old.startup_delay) != old:
             return False
@@ -184,7 +195,10 @@ class Vrrp:
             self._pause(-math.inf)
 
     def _pause(self, until: float) -> None:
-        for candidate in self._candidates.values() if self._config.version == 3 else ():
+        """Advertise an interval that makes the backups wait until `until`. Only version 3 can do that."""
+        if self._config.version != 3:
+            return
+        for candidate in self._candidates.values():
             candidate.router.pause(until, current_time())
             candidate.step()
 
@@ -205,13 +219,13 @@ class Vrrp:
     def status(self) -> Mapping[str, object]:
         """Return each router's state, the problems, and the counts of ignored packets by reason."""
         ports = [(group, it.router, port) for group, it in self._candidates.items() for port in it.ports]
-        stranger = self._config.explain_non_member(self._host.node_name)
+        non_member = self._config.explain_non_member(self._host.node_name)
         problems = [
             ProblemDetail(
                 "vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "check the path to the gateway"
             ),
             ProblemDetail("vrrp-password", (), self._password_problem, "its old content stays in use", "fix the file"),
-            ProblemDetail("vrrp-stranger", (self._host.node_name,), stranger, "another node may be preferred"),
+            ProblemDetail("vrrp-stranger", (self._host.node_name,), non_member, "another node may be preferred"),
         ]
         problems += [problem for _, _, port in ports for problem in port.problems()]
         return {

@@ -1,4 +1,9 @@
-"""One router ID on one interface: keeps its socket open, sends its advertisements, and validates received packets."""
+"""One VRRP router ID on one interface: keeps its socket open, sends advertisements, and validates received ones.
+
+`_candidate.py` has one `Port` for each virtual router of a group of virtual IPs, and decides what to send. A `Site` is
+the interface, source address and peers of the router on this machine, and a `Link` is its raw socket. A mismatch is a
+peer's advertisement whose settings differ from this node's; the status shows it for a while.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.vrrp")
 
 _RETRY_SECONDS = 1.0
-_REST_SECONDS = 0.002  # the pause after each read, so that a flood cannot monopolize the CPU
+_READ_PAUSE_SECONDS = 0.002  # the pause after each read, so that a flood cannot monopolize the CPU
 #: A mismatch stays in the status until both _SHOWN_INTERVALS and _SHOWN_SECONDS have passed without it. keepalived
 #: delays its next advertisement whenever it drops one, so it may send nothing for seconds.
 _SHOWN_INTERVALS = 4
@@ -41,14 +46,14 @@ _TRANSIENT_ERRORS = (errno.EPERM, errno.EAGAIN, errno.ENOBUFS, errno.EHOSTUNREAC
 
 @frozen(kw_only=True)
 class Network:
-    """The election's access to the machine."""
+    """How the election reads this machine's interfaces and opens sockets. Tests replace it."""
 
     read_machine: Callable[[], Awaitable[Machine]]
     open_link: Callable[[Site], Link]
 
 
 @frozen
-class _Shown:
+class _RecentMismatch:
     """A mismatch with the advertisements of `source`, which the status shows until a time."""
 
     problem: ProblemDetail
@@ -73,10 +78,10 @@ class Port:
         self._link: Link | None = None
         self._machine: Machine | None = None
         self._vips: Collection[VirtualIP] = ()
-        self._in_use = CancelScope()
+        self._link_scope = CancelScope()
         self._problem = ""
-        self._is_refused = False
-        self._mismatches: dict[str, _Shown] = {}  # by key
+        self._is_blocked_by_firewall = False
+        self._mismatches: dict[str, _RecentMismatch] = {}  # by the configuration key that differs
         self.logs_problems = True  # `doctor` prints them itself
 
     async def open(self) -> None:
@@ -103,11 +108,11 @@ class Port:
     async def run(self, step: Callable[[], None]) -> None:
         """Call `step` whenever packets arrive, and reopen a broken socket, until cancelled."""
         while True:
-            with CancelScope() as self._in_use:
+            with CancelScope() as self._link_scope:
                 while self.site is not None and self._link is not None:
                     await self._link.wait()
                     step()
-                    await sleep(_REST_SECONDS)
+                    await sleep(_READ_PAUSE_SECONDS)
             self.close()
             await sleep(_RETRY_SECONDS)
             await self.open()
@@ -131,7 +136,8 @@ class Port:
             self._drop_link(f"router {self._router.id}: the addresses are of another IP version now")
         elif self.advertisement != before:
             logger.warning(
-                "router %d lists other addresses now: keepalived will ignore these adverts until it has the same list",
+                "router %d lists other addresses now: keepalived will ignore these advertisements until it has the "
+                "same list",
                 self._router.id,
             )
 
@@ -146,7 +152,7 @@ class Port:
             return False
         if not has_carrier:
             self._set_problem(f"router {self._router.id}: {self.site.device} has no link")
-        elif not self._is_refused:
+        elif not self._is_blocked_by_firewall:
             self._set_problem("")
         return has_carrier
 
@@ -169,9 +175,11 @@ class Port:
                 self._link.send(packet)
             except OSError as error:
                 errors.append(error)
-        self._is_refused = any(it.errno == errno.EPERM for it in errors)
-        if self._is_refused:
-            self._set_problem(f"router {self._router.id}: this machine's firewall drops adverts; let protocol 112 out")
+        self._is_blocked_by_firewall = any(it.errno == errno.EPERM for it in errors)
+        if self._is_blocked_by_firewall:
+            self._set_problem(
+                f"router {self._router.id}: this machine's firewall drops advertisements; let protocol 112 out"
+            )
         elif errors and sum(it.errno not in _TRANSIENT_ERRORS for it in errors) == len(packets):
             self._drop_link(self._explain(errors[0]))
         return self.site is not None
@@ -220,14 +228,14 @@ class Port:
             kind="vrrp-mismatch",
             objects=(str(self._router.id), mismatch.key),
             message=f"router {self._router.id}: {mismatch.explain(str(source))}",
-            consequence="keepalived ignores such adverts, and holds the addresses as well",
+            consequence="keepalived ignores such advertisements, and holds the addresses as well",
             remedy="make both alike; if that is another cluster, choose another ID",
         )
         shown = self._mismatches.get(mismatch.key)
         if self.logs_problems and (shown is None or shown.until <= current_time()):
             logger.warning("%s; %s", problem.message, problem.consequence)
         until = current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
-        self._mismatches[mismatch.key] = _Shown(problem, source, until)
+        self._mismatches[mismatch.key] = _RecentMismatch(problem, source, until)
 
     def set_password(self, password: bytes) -> None:
         """Send and expect another password from now on."""
@@ -235,16 +243,18 @@ class Port:
         self.advertisement = evolve(advertisement, addresses=self.advertisement.addresses)
 
     def _list_addresses(self) -> None:
+        """Rebuild this node's advertisement with the addresses that it has to list now."""
         assert self._machine is not None  # it was read before the socket was opened
         listed = list_addresses(self._router, self._config, self._vips, self._machine)
         self.advertisement = make_advertisement(self._router, self._config, listed, self.advertisement.password)
 
     def _explain(self, error: OSError) -> str:
-        return f"router {self._router.id} cannot send adverts: {error.strerror or error}"
+        return f"router {self._router.id} cannot send advertisements: {error.strerror or error}"
 
     def _drop_link(self, why: str) -> None:
+        """Mark the socket as broken, so that `run` closes it and opens a new one."""
         self.site = None
-        self._in_use.cancel()
+        self._link_scope.cancel()
         self._set_problem(why)
 
     def _set_problem(self, problem: str) -> None:

@@ -1,4 +1,8 @@
-"""Resolves a router's configuration on this machine: its interface, source, peers and advertised addresses."""
+"""Resolves the configuration of a VRRP router on this machine: its interface, source address, peers and addresses.
+
+All nodes may share one configuration with `interface: auto`, so each node works out its own values. The result is a
+`Site`. `_port.py` opens its socket with it, and `kubevip check` prints it. Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,9 @@ def list_addresses(
         addresses = tuple(it.address for it in vips)
     version = min((it.version for it in _peers_of(router, config) or addresses), default=4)
     listed = sorted((not it.is_link_local, it.packed) for it in addresses if it.version == version)
-    return [ip_address(packed) for _, packed in (listed if router.addresses else listed[: _MAX_LISTED[version]])]
+    if not router.addresses:
+        listed = listed[: _MAX_LISTED[version]]
+    return [ip_address(packed) for _, packed in listed]
 
 
 def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[VirtualIP], machine: Machine) -> Site:
@@ -63,7 +69,9 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
     listed = list_addresses(router, config, vips, machine)
     version = next((it.version for it in (*peers, *listed)), 4)
     named = (*peers, *(it.address for it in config.members if it.address is not None))
+    # The configured addresses that belong to this machine.
     own = [it for it in named if it.version == version and machine.device_of(it)]
+
     name = router.interface
     if name == "auto" and peers and own:
         name = machine.device_of(own[0])
@@ -74,13 +82,15 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
     if device is None:
         lack = "no device fits; set `interface`" if router.interface == "auto" else f"{name} does not exist"
         raise NoSite(f"router {router.id}: {lack} on this machine")
+
+    # The source is an address of the interface that is not a virtual IP. A configured address is preferred.
     virtual = {it.address.packed for it in vips}
     sources = [it.ip for it in device.addresses if it.version == version and it.ip.packed not in virtual]
     if version == 6:  # multicast comes from a link-local address (RFC 9568 5.1.2.1), unicast from one like the peer's
         sources = [it for it in sources if it.is_link_local == (not peers or peers[0].is_link_local)]
     sources = [it for it in own if it in sources or it in peers] or sources
     if not sources:
-        raise NoSite(f"router {router.id}: {device.name} has no IPv{version} address to send adverts from")
+        raise NoSite(f"router {router.id}: {device.name} has no IPv{version} address to send advertisements from")
     if peers and set(peers) <= set(own):
         raise NoSite(f"router {router.id}: all peers are addresses of this machine; add those of the others")
     return Site(device=device.name, source=sources[0], peers=tuple(it for it in peers if it not in own))
@@ -104,6 +114,7 @@ def make_advertisement(
 
 
 def _peers_of(router: RouterConfig, config: VrrpConfig) -> tuple[IPAddress, ...]:
+    """Return the unicast addresses of a router, which may include this machine's; none with multicast."""
     if router.peers or not config.unicast:
         return router.peers
     return tuple(it.address for it in config.members if it.address is not None)

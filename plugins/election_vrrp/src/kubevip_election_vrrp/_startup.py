@@ -1,4 +1,7 @@
-"""Finds out when this process started, for `startupDelay`."""
+"""Finds out how long this process has been running.
+
+The VRRP election needs that for its key `startupDelay`, which makes a node only listen for a while after it starts.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The election "vrrp": for two machines, and beside keepalived. It is not exclusive."""
+"""Registers the election "vrrp": a plugin that decides by VRRP which node holds a virtual IP.
+
+VRRP needs only two machines, and one of them may run keepalived. It is "not exclusive": without a quorum, a network
+partition can cause a split brain. The `Provider` gives kubevip's core the configuration class, and the functions for
+the daemon (`open`), `kubevip check` (`describe`) and `kubevip doctor` (`examine`).
+"""
 
 from __future__ import annotations
 

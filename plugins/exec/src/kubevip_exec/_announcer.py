@@ -1,7 +1,9 @@
-"""The announcer `exec`: runs one command before a group's addresses are announced, and one after their withdrawal.
+"""Runs the command `before` when this node takes a group of virtual IPs, and `after` when it gives the group up.
 
-The core starts an address's announcers in order, stops them in reverse order, and releases the election last. Listing
-this announcer first in `announce` therefore wraps all other announcers. Each command runs once for the whole group.
+This is the announcer `exec`. An announcer is a plugin that kubevip's core runs for each virtual IP during a tenure (one
+unbroken period as the holder), normally to assign or announce the address. The core starts an address's announcers in
+order, stops them in reverse order, and releases the election last. Listing this announcer first in `announce` therefore
+wraps all other announcers. Each command runs once for the whole group.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.exec")
 
 #: The maximum number of groups whose commands run concurrently.
-MOST_RUNNING = 8
+MAX_RUNNING = 8
 
 
 @define(eq=False)
@@ -43,7 +45,8 @@ class _Group:
     """Why `before` failed, or "" if it succeeded; None if it has yet to run."""
     needs_after: bool = True
     """Initially true, because the previous control process may have crashed before it ran `after`."""
-    turn: Lock = field(factory=Lock)
+    lock: Lock = field(factory=Lock)
+    """Held while a command of the group runs."""
 
 
 class CommandAnnouncer:
@@ -52,7 +55,7 @@ class CommandAnnouncer:
     def __init__(self, config: AnnouncerConfig, host: Host) -> None:
         self._config = config
         self._host = host
-        self._limiter = CapacityLimiter(MOST_RUNNING)
+        self._limiter = CapacityLimiter(MAX_RUNNING)
         self._groups: defaultdict[str, _Group] = defaultdict(_Group)
         for name, is_up in (host.handed_over or Handover()).state.items():
             self._groups[name] = _Group(outcome="" if is_up else None, needs_after=bool(is_up))
@@ -87,7 +90,7 @@ class CommandAnnouncer:
         """Tell the next process which groups are up, so an upgrade runs no command; see `SupportsHandover`."""
 
         def describe() -> Handover:
-            if any(group.turn.locked() for group in self._groups.values()):
+            if any(group.lock.locked() for group in self._groups.values()):
                 raise BlockingIOError("a command of the announcer exec is running")
             return Handover(state={name: group.outcome == "" for name, group in self._groups.items()})
 
@@ -114,7 +117,7 @@ class CommandAnnouncer:
         group = self._groups[vip.group]
         group.users += 1
         try:
-            async with group.turn:
+            async with group.lock:
                 if group.outcome is None:
                     async with self._limiter:  # this node may lose the group while it waits here
                         if tenure.remaining_seconds <= 0:
@@ -134,7 +137,7 @@ class CommandAnnouncer:
         group = self._groups[name]
         if group.users:
             return
-        async with group.turn:
+        async with group.lock:
             if group.needs_after and not group.users:
                 group.outcome = None
                 async with self._limiter:

@@ -1,4 +1,6 @@
-"""Runs a command, also as a health check: without a shell, and without blocking the event loop.
+"""Runs a user's command as a health check or a hook: without a shell, and without blocking the event loop.
+
+A command is given as its "words": the program and its arguments. The key `privileged` decides how it runs:
 
 | the command | runs |
 |---|---|
@@ -35,7 +37,7 @@ _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher
 
 #: systemd-run(1). These options let a command's background processes keep running, and let a hook run during system
 #: shutdown.
-_OUTSIDE = (
+_SYSTEMD_RUN = (
     *("systemd-run", "--quiet", "--pipe", "--wait", "--collect", "--description=A command of kubevip"),
     *(f"--property={it}" for it in ("KillMode=process", "DefaultDependencies=no", "LogLevelMax=warning")),
     *(sys.executable, "-I", "-m", "kubevip_exec._outside"),
@@ -95,7 +97,7 @@ async def run_command(
     """
     with move_on_after(timeout_seconds):
         if is_privileged and is_under_systemd():
-            process = await to_thread.run_sync(_start_outside, words, environment)
+            process = await to_thread.run_sync(_start_in_own_unit, words, environment)
         else:
             launch = await to_thread.run_sync(_plan_launch, words, environment, is_privileged, abandon_on_cancel=True)
             process = await to_thread.run_sync(_start, words[0], launch, environment, subprocess.DEVNULL)
@@ -107,9 +109,8 @@ async def run_command(
         if status:
             how = f"exited with status {status}" if status > 0 else f"was ended by signal {-status}"
             hint = f"; {REMEDY}" if not is_privileged and any(it in output for it in _DENIALS) else ""
-            raise CommandError(
-                f"{words[0]} {how}: {line}{hint}" if (line := _last_line(output)) else f"{words[0]} {how}"
-            )
+            line = _last_line(output)
+            raise CommandError(f"{words[0]} {how}: {line}{hint}" if line else f"{words[0]} {how}")
         return
     raise CommandError(f"{words[0]} did not end within {timeout_seconds:g} s, and was killed")
 
@@ -121,14 +122,15 @@ def _plan_launch(words: Sequence[str], environment: Mapping[str, str], is_privil
     return [*_LAUNCHER, kept, program, *words]
 
 
-def _start_outside(words: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
-    order = json.dumps([words, dict(environment)]).encode() + b"\n"
-    if len(order) > PIPE_BYTES:  # a larger write to the pipe could block
+def _start_in_own_unit(words: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    """Start `_outside.py` in a transient systemd unit, and send it the command on its standard input."""
+    request = json.dumps([words, dict(environment)]).encode() + b"\n"
+    if len(request) > PIPE_BYTES:  # a larger write to the pipe could block
         raise CommandError(f"{words[0]} cannot be started: its words and variables have over {PIPE_BYTES:,} bytes")
-    process = _start(words[0], _OUTSIDE, {"PATH": PATH}, subprocess.PIPE)
+    process = _start(words[0], _SYSTEMD_RUN, {"PATH": PATH}, subprocess.PIPE)
     assert process.stdin is not None
     with suppress(BrokenPipeError):  # systemd-run has failed, and its output says why
-        os.write(process.stdin.fileno(), order)
+        os.write(process.stdin.fileno(), request)
     return process
 
 
@@ -167,6 +169,7 @@ def _last_line(output: str) -> str:
 
 
 async def _clean_up(process: subprocess.Popen[bytes]) -> None:
+    """Close the pipes, and kill the command's process group if the command is still running."""
     assert process.stdout is not None
     process.stdout.close()
     if process.stdin is not None:

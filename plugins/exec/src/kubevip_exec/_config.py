@@ -1,4 +1,11 @@
-"""Configuration of the check, observer and announcer `exec`. A command is an argument list, program first."""
+"""The configuration keys of the three ways to run a user's command. All three are called `exec`.
+
+- The check runs a command periodically, to test this node's health.
+- The observer runs hooks after this node has gained or lost a group of virtual IPs.
+- The announcer runs commands as steps of the failover, which waits for them.
+
+A command (`Words`) is an argument list, program first. The docstrings are the text of the configuration reference.
+"""
 
 from __future__ import annotations
 

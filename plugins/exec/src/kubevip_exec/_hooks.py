@@ -1,4 +1,9 @@
-"""The observer `exec`: runs the configured hooks for each state change of a group."""
+"""Runs the user's hook commands when this node gains or loses a group of virtual IPs, or becomes unfit for it.
+
+This is the observer `exec`; an observer is a plugin that reacts to events, and that a failover never waits for.
+`kubevip_observing.changes` calls `Hooks.deliver` for one change at a time. Hooks may also use keepalived's states
+(MASTER, BACKUP, FAULT) and the arguments of its notify scripts.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +30,11 @@ logger = logging.getLogger("kubevip.exec")
 
 #: A command is late if it keeps running after its timeout (`whenLate: continue`). This is the maximum number of late
 #: commands per observer. At the limit, the next command waits.
-MOST_LATE = 64
+MAX_LATE = 64
 
 #: Late commands are killed this long after the observer closes. The keeper (the supervising parent process) allows 10 s
 #: for the whole shutdown.
-LAST_SECONDS = 3.0
+SHUTDOWN_GRACE_SECONDS = 3.0
 
 
 class Hooks:
@@ -38,20 +43,20 @@ class Hooks:
     def __init__(self, config: HookConfig, host: Host) -> None:
         self._config = config
         self._host = host
-        self._late: TaskGroup | None = None
-        self._room = Semaphore(MOST_LATE)
+        self._late: TaskGroup | None = None  # runs the commands that may outlast their timeout
+        self._late_slots = Semaphore(MAX_LATE)
         self._running = set[CancelScope]()
         self._states: dict[str, str] = {}  # the last keepalived state that was reported for each group
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Let late commands keep running while the context is open, and for `LAST_SECONDS` afterwards."""
+        """Let late commands keep running while the context is open, and for `SHUTDOWN_GRACE_SECONDS` afterwards."""
         async with create_task_group() as self._late:
             try:
                 yield
             finally:
                 for scope in self._running:
-                    scope.deadline = current_time() + LAST_SECONDS
+                    scope.deadline = current_time() + SHUTDOWN_GRACE_SECONDS
 
     def is_busy(self) -> bool:
         """Return whether a late command still runs."""
@@ -93,7 +98,7 @@ class Hooks:
         failures = list[CommandError]()
         scope = CancelScope(shield=True)  # the `stopped` hook starts when everything else is cancelled
 
-        async def run_to_its_end() -> None:
+        async def run_in_background() -> None:
             try:
                 with scope:
                     await run_command(words, environment, None, is_privileged=config.privileged)
@@ -103,12 +108,12 @@ class Hooks:
                     logger.error("%s", error)
             finally:
                 self._running.remove(scope)
-                self._room.release()
+                self._late_slots.release()
                 ended.set()
 
-        await self._room.acquire()
+        await self._late_slots.acquire()
         self._running.add(scope)
-        self._late.start_soon(run_to_its_end)
+        self._late.start_soon(run_in_background)
         with move_on_after(config.timeout) as waiting:
             await ended.wait()
         if failures:
@@ -116,10 +121,12 @@ class Hooks:
         return None
 
     def _commands_for(self, change: Change) -> Iterator[Words]:
+        """Yield the commands for a change: that of its event, that of a new keepalived state, and then `command`."""
         config = self._config
         state = keepalived_state(change)
         is_new_state = state is not None and state != self._states.get(change.group)
-        for name in (change.event, state) if is_new_state else (change.event,):
+        names = (change.event, state) if is_new_state else (change.event,)
+        for name in names:
             words = config.commands.get(f"on{str(name).title()}")
             if words:
                 yield words

@@ -1,4 +1,4 @@
-"""Drops the privileges that it inherited from kubevip, then executes a command.
+"""Starts a user's health check or hook: drops the privileges inherited from kubevip, then executes the command.
 
 Usage: `_launcher.py KEPT PROGRAM WORD...`. KEPT is the bit mask of the capabilities to keep, or "all".
 

@@ -1,7 +1,10 @@
-"""Analyzes a command and its shell script to find the files, privileges and raw sockets that it needs.
+"""Analyzes a user's command and its shell script to find the files, privileges and raw sockets that it needs.
 
 The analysis is a heuristic. It covers typical health checks and notify scripts, so that `kubevip check` can predict
 failures. If it misses a problem, the error at run time suggests the same fix.
+
+A command's "words" are its program and arguments. An `Obstacle` is one reason why the command would fail in the sandbox
+of kubevip's systemd unit.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ _PRIVILEGED: Mapping[str, Sequence[str]] = {
 }
 
 
-class _Simple(NamedTuple):
+class _SimpleCommand(NamedTuple):
     """A simple shell command: its arguments, and the files to which it redirects output."""
 
     words: Sequence[str]
@@ -70,6 +73,7 @@ def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: U
         arguments = simple.words[1:]
         program = shutil.which(simple.words[0], path=environment.get("PATH", PATH)) if simple.words else None
         is_known = name in _PRIVILEGED and (not _PRIVILEGED[name] or {*arguments} & {*_PRIVILEGED[name]})
+        # A setuid program does not work without privileges either, except ping, which keeps CAP_NET_RAW.
         if is_known or (program and os.stat(program).st_mode & stat.S_ISUID and not _PING.fullmatch(name)):
             yield Obstacle(f"{name} needs privileges")
         if unit is not None:
@@ -80,16 +84,16 @@ def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: U
             yield from filter(None, obstacles)
 
 
-def _list_commands(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[_Simple]:
+def _list_commands(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[_SimpleCommand]:
     """Yield the command itself, and then the commands in its shell script."""
     yield from _strip_prefixes([*words], [], dict(environment))
     program = shutil.which(words[0], path=environment.get("PATH", PATH)) or words[0]
     if not _SHELL.fullmatch(Path(program).name):
         text = _read_script(Path(program))
         text = text if _SHEBANG_OF_SHELL.match(text) else ""
-    elif script := find_script(program, words):
+    elif script := find_script(program, words):  # such as `sh script.sh`
         text = _read_script(script)
-    else:
+    else:  # such as `sh -c "commands"`
         text = next((word for word in words[1:] if not word.startswith("-")), "")
     yield from _parse(text, dict(environment))
 
@@ -103,31 +107,34 @@ def _read_script(path: Path) -> str:
     return ""
 
 
-def _parse(script: str, variables: dict[str, str]) -> Iterator[_Simple]:
+def _parse(script: str, variables: dict[str, str]) -> Iterator[_SimpleCommand]:
     """Yield the commands of a shell script line by line, expanding variables that have literal values."""
     for line in script.replace("\\\n", " ").splitlines():
         lexer = shlex.shlex(line.replace("`", ";"), posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         words = list[str]()
         outputs = list[str]()
-        before = ""
+        previous_token = ""
         with suppress(ValueError):  # a quoted string that continues on the next line
             for token in (*lexer, ";"):
                 word = _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), token)
-                if token and not token.strip("();|&"):
+                if token and not token.strip("();|&"):  # a separator, which ends a command
                     yield from _strip_prefixes(words, outputs, variables)
                     words = []
                     outputs = []
-                elif token.strip("<>&|"):
-                    (outputs if before.strip("&|") in (">", ">>") else words).append(word)
-                before = token
+                elif token.strip("<>&|"):  # not a redirection operator
+                    if previous_token.strip("&|") in (">", ">>"):
+                        outputs.append(word)
+                    else:
+                        words.append(word)
+                previous_token = token
 
 
-def _strip_prefixes(words: list[str], outputs: list[str], variables: dict[str, str]) -> Iterator[_Simple]:
+def _strip_prefixes(words: list[str], outputs: list[str], variables: dict[str, str]) -> Iterator[_SimpleCommand]:
     """Yield a command without its leading keywords and assignments. Record the assignments in `variables`."""
     while words and ((assigned := _ASSIGNMENT.fullmatch(words[0])) or words[0] in _PREFIXES or words[0][:1].isdigit()):
         if assigned:
             variables[assigned[1]] = assigned[2]
         del words[0]
     if words or outputs:
-        yield _Simple(words, outputs)
+        yield _SimpleCommand(words, outputs)

@@ -1,4 +1,4 @@
-"""Runs one privileged command outside the daemon's sandbox. systemd starts this module as a separate unit.
+"""Runs a user's command with `privileged: true` outside kubevip's sandbox, as a separate systemd unit.
 
 The daemon writes the command to standard input as one line of JSON, which keeps arguments and variables out of
 `systemctl status`. The daemon then keeps the pipe open. A closed pipe means that the daemon has cancelled the command

@@ -1,4 +1,8 @@
-"""Resolves a command's program, and rejects the program if another user could modify it."""
+"""Finds the program of a user's command, and rejects the program if another user could modify it.
+
+kubevip usually runs as root, so a writable health check or hook would let that user run code as root. A command's
+"words" are its program and arguments.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +61,7 @@ def find_script(program: str, words: Sequence[str]) -> Path | None:
 
 
 def _refuse_writable(file: Path) -> None:
+    """Raise `UnsafeProgramError` if another user could change the file, or any directory or symlink on its path."""
     for path in _steps_to(file):
         status = path.lstat()
         if status.st_uid not in (0, os.geteuid()):

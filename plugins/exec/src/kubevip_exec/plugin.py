@@ -1,4 +1,12 @@
-"""The check, the observer and the announcer "exec", which run the user's commands."""
+"""Registers three ways to run a user's commands. All three are called "exec".
+
+- The check runs a command periodically, to test this node's health.
+- The observer runs hooks after this node has gained or lost a group of virtual IPs.
+- The announcer runs commands as steps of the failover, which waits for them.
+
+Each `Provider` gives kubevip's core a configuration class, and functions for the daemon (`open`) and for `kubevip
+check` (`describe`).
+"""
 
 from __future__ import annotations
 
@@ -47,7 +55,7 @@ async def open_announcer(config: AnnouncerConfig, host: Host) -> AsyncGenerator[
 
 def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook) -> Description:
     """List the programs, and predict which will fail. Arguments are omitted, because they may be secret."""
-    from kubevip_exec._foresight import find_problems
+    from kubevip_exec._validation import find_problems
 
     problems = [
         Problem(place=Place(file="", path=(key,)), message=message, severity=severity)

@@ -1,4 +1,8 @@
-"""Captures ARP, neighbour discovery and VRRP frames on one interface. A BPF filter drops all other frames."""
+"""Captures ARP, neighbour discovery and VRRP packets on one interface, for the command `kubevip listen`.
+
+A BPF filter drops all other Ethernet frames in the kernel. The capture can also send ARP requests or neighbour
+solicitations for given addresses, so that the machines that have them answer.
+"""
 
 from __future__ import annotations
 
@@ -26,31 +30,31 @@ _ADD_MEMBERSHIP = 1
 _ALL_MULTICAST = 2
 _ATTACH_FILTER = 26
 _ASK_EVERY_SECONDS = 1.0
-_LONGEST_BYTES = 65535
+_MAX_FRAME_BYTES = 65535
 
-_WORD = 0x20
-_HALF = 0x28
-_BYTE = 0x30
+_LOAD_WORD = 0x20
+_LOAD_HALF = 0x28
+_LOAD_BYTE = 0x30
 _IF_EQUAL = 0x15
 _RETURN = 0x06
 #: A classic BPF program. Each instruction is (opcode, jump if true, jump if false, operand).
 _FILTER = (
-    (_WORD, 0, 0, 0xFFFFF030),  # has a VLAN tag? Tagged frames belong to another segment
+    (_LOAD_WORD, 0, 0, 0xFFFFF030),  # has a VLAN tag? Tagged frames belong to another segment
     (_IF_EQUAL, 0, 13, 0),
-    (_HALF, 0, 0, 12),
+    (_LOAD_HALF, 0, 0, 12),  # the EtherType
     (_IF_EQUAL, 10, 0, 0x0806),  # ARP
     (_IF_EQUAL, 0, 2, 0x0800),  # IPv4
-    (_BYTE, 0, 0, 23),
+    (_LOAD_BYTE, 0, 0, 23),  # the IPv4 protocol
     (_IF_EQUAL, 7, 8, 112),  # VRRP
     (_IF_EQUAL, 0, 7, 0x86DD),  # IPv6
-    (_BYTE, 0, 0, 20),
+    (_LOAD_BYTE, 0, 0, 20),  # the IPv6 next header
     (_IF_EQUAL, 4, 0, 112),
     (_IF_EQUAL, 0, 4, 58),  # ICMPv6
-    (_BYTE, 0, 0, 54),
+    (_LOAD_BYTE, 0, 0, 54),  # the ICMPv6 type
     (_IF_EQUAL, 1, 0, 135),  # a neighbour solicitation
     (_IF_EQUAL, 0, 1, 136),  # a neighbour advertisement
-    (_RETURN, 0, 0, _LONGEST_BYTES),
-    (_RETURN, 0, 0, 0),
+    (_RETURN, 0, 0, _MAX_FRAME_BYTES),  # accept
+    (_RETURN, 0, 0, 0),  # drop
 )
 
 
@@ -74,6 +78,7 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
                 raise KubevipError(f"{device} is no Ethernet device; name one with --interface")
             membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
             receiver.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
+
             probes = [make_probe(device, hardware_address.hex(":"), address) for address in ask]
             ask_at = time.monotonic()
             end = time.monotonic() + seconds
@@ -85,7 +90,7 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
                         sender.sendto(probe, (device, 0))
                 receiver.settimeout(min(ask_at, end) - now)
                 try:
-                    data = receiver.recv(_LONGEST_BYTES)
+                    data = receiver.recv(_MAX_FRAME_BYTES)
                 except TimeoutError:
                     continue
                 yield dissect(data, time.time())  # noqa: TID251 -- for people, and for the capture file

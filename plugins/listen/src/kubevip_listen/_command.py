@@ -1,4 +1,8 @@
-"""Runs `kubevip listen`: prints changes on a network segment as they happen, and a summary at the end."""
+"""Runs `kubevip listen`, which shows which machines answer for which IP addresses on a network segment.
+
+The command reads ARP, neighbour discovery and VRRP packets from an interface or a capture file. It prints each new
+claim of an address, each VRRP router and each conflict as it appears, and a summary at the end.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,10 @@ def listen(options: argparse.Namespace) -> int:
         for frame in frames:
             if save is not None:
                 save(frame)
-            for line in segment.hear(heard) if (heard := read_frame(frame)) else ():
+            message = read_frame(frame)
+            if message is None:
+                continue
+            for line in segment.hear(message):
                 if not options.json:
                     print(f"{datetime.fromtimestamp(float(frame.time) % _LAST_SECOND):%T.%f}"[:-3], line, flush=True)
     summary = summarize(segment, options.ask)
@@ -61,8 +68,8 @@ def summarize(segment: Segment, asked: Sequence[IPAddress]) -> dict[str, Any]:  
             for hardware_address, claimant in segment.claimants[address].items()
         ],
         "routers": [
-            asdict(it.advert, filter=lambda key, _: key.name != "password")
-            | {"has_password": bool(it.advert.password), "adverts": it.adverts}
+            asdict(it.advertisement, filter=lambda key, _: key.name != "password")
+            | {"has_password": bool(it.advertisement.password), "adverts": it.count}
             for _, it in sorted(segment.routers.items())
         ],
         "conflicts": [asdict(conflict) for conflict in segment.conflicts],
@@ -72,13 +79,14 @@ def summarize(segment: Segment, asked: Sequence[IPAddress]) -> dict[str, Any]:  
 
 
 def _render(summary: dict[str, Any], segment: Segment) -> Iterator[str]:
+    """Yield the summary as lines of text."""
     claims = [
         (it["address"], it["hardware_address"], it["answers"], it["announcements"]) for it in summary["addresses"]
     ]
     yield from _align(("ADDRESS", "HARDWARE ADDRESS", "ANSWERS", "ANNOUNCEMENTS"), claims)
     routers = [
         (it.router_id, it.source, it.version, f"{it.interval_seconds:g} s", it.priority, " ".join(it.addresses))
-        for it in (router.advert for _, router in sorted(segment.routers.items()))
+        for it in (router.advertisement for _, router in sorted(segment.routers.items()))
     ]
     yield from _align(("VRRP ID", "SOURCE", "VERSION", "INTERVAL", "PRIORITY", "ADDRESSES"), routers)
     yield from (f"no other machine answers for {address}" for address in summary["unanswered"])
@@ -86,11 +94,14 @@ def _render(summary: dict[str, Any], segment: Segment) -> Iterator[str]:
     if segment.dropped:
         yield f"{segment.dropped} messages were not counted: too many addresses or routers"
     if not (claims or routers or summary["unanswered"]):
-        yield "no answer, announcement or advert was heard; name an ADDRESS to ask for it"
+        yield "no answer, announcement or advertisement was heard; name an ADDRESS to ask for it"
 
 
 def _align(heading: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
+    """Yield a blank line and a table with aligned columns, or nothing if there are no rows."""
+    if not rows:
+        return
     table = [[str(cell) for cell in row] for row in (heading, *rows)]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for row in [[""] * len(heading), *table] if rows else ():
+    for row in [[""] * len(heading), *table]:
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

@@ -1,4 +1,8 @@
-"""The code that needs scapy: dissects frames, builds probes, and reads and writes capture files."""
+"""The code of `kubevip listen` that needs scapy: parses Ethernet frames, builds probes, and handles capture files.
+
+`read_frame` reduces a frame to a `Claim` (an ARP or neighbour discovery message about an address) or a VRRP
+`Advertisement`, so that the other modules need not know scapy.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ import scapy.layers.vrrp
 import scapy.utils
 
 from kubevip.errors import KubevipError
-from kubevip_listen._segment import Advert, Claim
+from kubevip_listen._segment import Advertisement, Claim
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -48,7 +52,7 @@ def dissect(data: bytes, time: float) -> Frame:
     return frame
 
 
-def read_frame(frame: Frame) -> Claim | Advert | None:
+def read_frame(frame: Frame) -> Claim | Advertisement | None:
     """Return the address claim or VRRP advertisement in a frame, or None for other or malformed frames."""
     time = float(frame.time)
     sender = frame.fields.get("src", "")
@@ -67,29 +71,29 @@ def read_frame(frame: Frame) -> Claim | Advert | None:
             option = answer.getlayer(_inet6.ICMPv6NDOptDstLLAddr)
             verb = "answers" if answer.S else "announces"
             return Claim(time=time, address=answer.tgt, hardware_address=option.lladdr if option else sender, verb=verb)
-        elif advert := frame.getlayer(_vrrp.VRRPv3) or frame.getlayer(_vrrp.VRRP):
-            return _read_advert(advert, time, sender)
+        elif vrrp := frame.getlayer(_vrrp.VRRPv3) or frame.getlayer(_vrrp.VRRP):
+            return _read_advertisement(vrrp, time, sender)
     except ValueError:  # an unexpected address type or length
         pass
     return None
 
 
-def _read_advert(advert: Frame, time: float, sender: str) -> Advert | None:
-    packet = advert.underlayer
-    if advert.version not in (2, 3) or len(advert.addrlist) != advert.ipcount or len(advert.original) < 8:
+def _read_advertisement(vrrp: Frame, time: float, sender: str) -> Advertisement | None:
+    packet = vrrp.underlayer
+    if vrrp.version not in (2, 3) or len(vrrp.addrlist) != vrrp.ipcount or len(vrrp.original) < 8:
         return None
-    has_password = advert.version == 2 and advert.authtype
-    return Advert(
+    has_password = vrrp.version == 2 and vrrp.authtype
+    return Advertisement(
         time=time,
         source=packet.src,
         hardware_address=sender,
-        router_id=advert.vrid,
-        version=advert.version,
-        interval_seconds=advert.adv if advert.version == 2 else advert.adv / 100,
-        priority=advert.priority,
-        addresses=tuple(advert.addrlist),
+        router_id=vrrp.vrid,
+        version=vrrp.version,
+        interval_seconds=vrrp.adv if vrrp.version == 2 else vrrp.adv / 100,
+        priority=vrrp.priority,
+        addresses=tuple(vrrp.addrlist),
         is_unicast=not ip_address(packet.dst).is_multicast,
-        password=advert.auth1.to_bytes(4) + advert.auth2.to_bytes(4) if has_password else b"",
+        password=vrrp.auth1.to_bytes(4) + vrrp.auth2.to_bytes(4) if has_password else b"",
     )
 
 

@@ -1,4 +1,7 @@
-"""Registers the command `kubevip listen`. Only running the command imports scapy, so the daemon never does."""
+"""Registers the command `kubevip listen`, which shows which machines answer for which addresses on a network.
+
+Only running the command imports scapy, so the daemon never loads it.
+"""
 
 from __future__ import annotations
 

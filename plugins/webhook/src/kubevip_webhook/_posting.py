@@ -1,4 +1,8 @@
-"""Posts group changes as JSON. It runs urllib in a thread, which honours `https_proxy` and `no_proxy`."""
+"""Posts a JSON message to a webhook when this node gains or loses a group of virtual IPs, or becomes unfit for it.
+
+`kubevip_observing.changes` calls `Webhook.deliver` for one change at a time. The request is made by urllib, in a
+thread, because urllib honours `https_proxy` and `no_proxy`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ if TYPE_CHECKING:
 #: The delay before each attempt.
 PAUSES_SECONDS = (0.0, 1.0, 4.0)
 
-TOKEN_LIMIT = 8192
+TOKEN_LIMIT = 8192  # the maximum length of a token
 
 _VERBS = {
     "started": "stands by for",

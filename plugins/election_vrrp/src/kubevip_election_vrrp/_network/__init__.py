@@ -1,1 +1,1 @@
-"""The sockets of the election: for advertisements, for the keeper's goodbye, and for ARP and NDP."""
+"""The sockets of the VRRP election: for advertisements, also after a crash, and for ARP and NDP."""

@@ -1,4 +1,8 @@
-"""The socket on which one VRRP router receives and sends advertisements."""
+"""The raw IP socket on which one VRRP router receives and sends advertisements.
+
+`_port.py` opens a `Link` for a `Site`: the interface, the source address and the peers of the router on this machine.
+Packets are neither parsed nor validated here.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
 #: More packets than can queue up while the process hangs. So a backup that resumes reads the newest advertisement
 #: before it checks its timer.
 _READ_AT_ONCE = 256
-_LONGEST_BYTES = 60 + 8 + 255 * 16
+_MAX_PACKET_BYTES = 60 + 8 + 255 * 16  # IP header with options, VRRP header, and 255 IPv6 addresses
 # netdevice(7)
 _SIOCGIFFLAGS = 0x8913
 _SIOCGIFINDEX = 0x8933
@@ -89,13 +93,14 @@ class Link:
         return packets
 
     def _read4(self) -> Packet:
-        data = self._socket.recv(_LONGEST_BYTES)  # with the IP header, which the kernel has checked
+        data = self._socket.recv(_MAX_PACKET_BYTES)  # with the IP header, which the kernel has checked
         source = IPv4Address(data[12:16])
         destination = IPv4Address(data[16:20])
-        return Packet(source=source, destination=destination, hops=data[8], payload=data[(data[0] & 0xF) * 4 :])
+        header_bytes = (data[0] & 0xF) * 4
+        return Packet(source=source, destination=destination, hops=data[8], payload=data[header_bytes:])
 
     def _read6(self) -> Packet:
-        payload, ancillary, _, sender = self._socket.recvmsg(_LONGEST_BYTES, 128)
+        payload, ancillary, _, sender = self._socket.recvmsg(_MAX_PACKET_BYTES, 128)
         options = {kind: data for _, kind, data in ancillary}
         (hops,) = struct.unpack("=i", options.get(socket.IPV6_HOPLIMIT, bytes(4)))
         destination = IPv6Address(options.get(socket.IPV6_PKTINFO, bytes(16))[:16])

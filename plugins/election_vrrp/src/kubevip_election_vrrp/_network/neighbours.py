@@ -1,4 +1,9 @@
-"""ARP and NDP for the election: checks that the gateway answers, and announces addresses again after a split brain."""
+"""ARP and NDP for the VRRP election, on packet sockets.
+
+- `watch_gateway` checks that the configured gateway answers ARP. A node that cannot reach it gives its virtual IPs up.
+- `announce` sends gratuitous ARP or neighbour advertisements after a split brain, because clients may have learned the
+  other node's MAC address.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +29,17 @@ _AF_PACKET = 17  # the socket module names it on Linux only
 _ROUTES = Path("/proc/thread-self/net/route")
 
 ASK_EVERY_SECONDS = 1.0
-MISSES = 3
+MAX_MISSES = 3
 
 
 def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv4Address, IPv4Address]:
     """Return the interface, this machine's address there, and the address of the gateway.
 
-    :raises OSError: when the machine has no way to it.
+    :raises OSError: when the machine has no default route, or no subnet that contains the gateway.
     """
     if not isinstance(gateway, IPv4Address):
         rows = [line.split() for line in _ROUTES.read_text().splitlines()[1:]]
+        # Column 2 is the gateway, and column 7 is the netmask, which is 0 for a default route.
         found = [int(row[2], 16) for row in rows if int(row[7], 16) == 0 and int(row[2], 16)]
         if not found:
             raise OSError(0, "this machine has no default route of IPv4")
@@ -52,16 +58,17 @@ async def watch_gateway(
     keep_open: Callable[[int], Callable[[], None]],
     answered: Callable[[], None],
 ) -> None:
-    """Send ARP requests to the gateway, and call `answered` for each reply. Return after `MISSES` misses in a row.
+    """Send ARP requests to the gateway, and call `answered` for each reply. Return after `MAX_MISSES` misses in a row.
 
-    :raises OSError: when the interface cannot ask.
+    :param keep_open: `Host.keep_open`, because the kernel releases packet sockets slowly when a process was killed.
+    :raises OSError: when the interface cannot send.
     """
     arp = socket.socket(_AF_PACKET, socket.SOCK_RAW)
     release = keep_open(arp.fileno())
     try:
         arp.setblocking(False)
         misses = 0
-        while misses < MISSES:
+        while misses < MAX_MISSES:
             misses += 1
             arp.bind((device, frames.ETHERTYPE_ARP))
             arp.send(frames.arp_request(gateway, arp.getsockname()[4], source))
@@ -70,7 +77,7 @@ async def watch_gateway(
                 misses = 0
                 answered()
                 await sleep(ASK_EVERY_SECONDS)
-            with suppress(BlockingIOError):  # old frames prove nothing
+            with suppress(BlockingIOError):  # discard queued frames, so that they do not count as the next reply
                 for _ in range(1000):
                     arp.recv(1)
     finally:

@@ -1,4 +1,9 @@
-"""Sends advertisements on a raw socket. Standard library only, because the keeper sends a dead holder's goodbye."""
+"""Sends VRRP advertisements on a raw IP socket, also on behalf of a kubevip process that has crashed.
+
+A goodbye is an advertisement with priority 0, which lets a backup take over at once. The master stores its goodbyes as
+a cleanup action (a "will" in the API) with its parent process, the keeper. After a crash, the keeper blocks the virtual
+IPs and calls `say_goodbye`. So this module imports only the standard library.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +68,7 @@ def make_will(goodbyes: Iterable[tuple[str, bytes, bytes, bytes]]) -> bytes:
 
 
 def say_goodbye(will: bytes) -> Iterator[None]:
-    """Open the sockets, yield while the keeper closes the fence, then send the advertisements in the payload.
+    """Open the sockets, yield while the keeper blocks the addresses, then send the advertisements in the payload.
 
     :raises OSError: the last error, when an advertisement was not sent; the others were.
     """

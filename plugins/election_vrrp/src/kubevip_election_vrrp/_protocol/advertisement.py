@@ -1,4 +1,8 @@
-"""An advertisement and its bytes: version 2 (RFC 3768 5.1) and version 3 (RFC 9568 5.1)."""
+"""Encodes and decodes VRRP advertisements: version 2 (RFC 3768 5.1) and version 3 (RFC 9568 5.1). No I/O.
+
+A "goodbye" is an advertisement with priority 0, by which the master gives its addresses up. Implementations disagree on
+the checksum of version 3 over IPv4, so `decode` accepts three variants.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ PROTOCOL = 112
 HOPS = 255
 MULTICAST: dict[int, IPAddress] = {4: IPv4Address("224.0.0.18"), 6: IPv6Address("ff02::12")}
 NO_AUTHENTICATION = 0
-PASS = 1
+PASS = 1  # the authentication type of version 2 for a plain-text password
 
 _HEADER = struct.Struct("!BBBBHH")  # version and type, ID, priority, count, interval, checksum
 _ADVERTISEMENT = 1
@@ -68,7 +72,9 @@ def encode(advertisement: Advertisement, source: IPAddress, destination: IPAddre
         timing = advertisement.authentication << 8 | round(advertisement.interval_seconds)
         body += advertisement.password[:_TRAILER_BYTES].ljust(_TRAILER_BYTES, b"\0")
     else:
-        timing = round(advertisement.interval_seconds * 100) | _SILENCED * advertisement.is_silenced
+        timing = round(advertisement.interval_seconds * 100)
+        if advertisement.is_silenced:
+            timing |= _SILENCED
     fields = (
         advertisement.version << 4 | _ADVERTISEMENT,
         advertisement.router_id,
@@ -76,8 +82,10 @@ def encode(advertisement: Advertisement, source: IPAddress, destination: IPAddre
         len(advertisement.addresses),
         timing,
     )
-    unsummed = Packet(source=source, destination=destination, payload=_HEADER.pack(*fields, 0) + body)
-    payload = _HEADER.pack(*fields, _compute_checksum(unsummed, advertisement.version, advertisement.checksum)) + body
+    without_checksum = Packet(source=source, destination=destination, payload=_HEADER.pack(*fields, 0) + body)
+    payload = (
+        _HEADER.pack(*fields, _compute_checksum(without_checksum, advertisement.version, advertisement.checksum)) + body
+    )
     return Packet(source=source, destination=destination, payload=payload)
 
 
@@ -97,10 +105,12 @@ def decode(packet: Packet, expected: Checksum = "keepalived") -> Advertisement:
         raise Malformed("unknown version or type")
     if len(payload) != end + (_TRAILER_BYTES if version == 2 else 0):
         raise Malformed("wrong length")
+
     kinds: tuple[Checksum, ...] = (expected, *_CHECKSUMS)
     checksum: Checksum | None = next((kind for kind in kinds if _compute_checksum(packet, version, kind) == 0), None)
     if checksum is None:
         raise Malformed("wrong checksum")
+
     interval_seconds = float(timing & 0xFF) if version == 2 else (timing & 0xFFF) / 100
     if not interval_seconds:
         raise Malformed("interval 0")

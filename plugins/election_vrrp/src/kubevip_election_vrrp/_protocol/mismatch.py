@@ -1,6 +1,7 @@
-"""Finds differences between a peer's advertisement and this node's settings.
+"""Finds differences between a peer's VRRP advertisement and this node's settings.
 
-They matter because keepalived drops an advertisement with any difference, and then holds the addresses too.
+They matter because keepalived drops an advertisement with any difference, and then becomes a second master. `_port.py`
+calls `find_mismatch` for each received advertisement, and shows the result in the log and the status.
 """
 
 from __future__ import annotations
@@ -86,4 +87,6 @@ def _show(addresses: set[bytes], others: set[bytes]) -> str:
     """Name the addresses that the other side lacks; if it lacks none, the common ones."""
     shown = sorted(addresses - others or addresses)
     text = ", ".join(str(ip_address(it)) for it in shown[:_MAX_SHOWN]) + (" ..." if len(shown) > _MAX_SHOWN else "")
-    return f"also {text}" if addresses > others and others else text or "none"
+    if others and addresses > others:
+        return f"also {text}"
+    return text or "none"

@@ -1,7 +1,10 @@
-"""The states of a VRRP router (RFC 9568 6.4), for all IDs of one group together.
+"""The state machine of a VRRP router (RFC 9568 6.4), for all router IDs of one group of virtual IPs together.
 
-The RFC's active router is called the holder here, and an advertisement with priority 0 is a goodbye. This state machine
-differs from the RFC in the following ways, all of which are compatible with keepalived:
+It does no I/O: `_candidate.py` passes in the time and the received advertisements, and sends what `tick` returns. The
+RFC's active router (master) is called the holder here, and an advertisement with priority 0 is a goodbye. A node is
+unfit if it cannot serve the whole group, for example because a health check fails.
+
+The state machine differs from the RFC in the following ways, all of which are compatible with keepalived:
 
 - A holder has a lease, which ends before any backup's timer. A holder that misses its renewal becomes a backup.
 - Every router begins as a backup, also with priority 255.
@@ -9,7 +12,7 @@ differs from the RFC in the following ways, all of which are compatible with kee
 - An unfit holder keeps holding with a low priority, and periodically offers the group by sending priority 0. So a fit
   backup takes over even without preemption, and the address stays up if all nodes are unfit.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again.
-- A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its probes.
+- A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its ARP probes.
 """
 
 from __future__ import annotations
@@ -20,14 +23,14 @@ import math
 from attrs import frozen
 
 GOODBYE = 0
-OWNER = 255
+OWNER = 255  # the priority of the address owner (RFC 9568 5.2.4)
 
 #: A backup waits for at least three intervals. 1.2 is the safety margin that the other elections use too.
 LEASE_INTERVALS = 3 / 1.2
 
 #: Below this fitness a node cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
 _FIT = 50
-_OFFER_EVERY = 5  # advertisements
+_OFFER_EVERY = 5  # every fifth advertisement of an unfit holder has priority 0, so that a fit backup takes over
 _SOONEST_REPLY_SECONDS = 0.01  # limits the rate of replies to a flood of advertisements
 
 
@@ -42,7 +45,7 @@ class State(enum.Enum):
 
 @frozen
 class Rank:
-    """The priority that a node advertises. An unfit node preempts nobody, and offers the group while it holds."""
+    """The priority that a node advertises, and whether the node is fit. An unfit node never preempts."""
 
     priority: int
     is_fit: bool = True
@@ -56,16 +59,23 @@ def weigh(priority: int, *, weight: int = 0, passes_checks: bool = True, added: 
     """
     if priority == OWNER:  # takes no weights
         return OWNER
-    return min(max(priority + added + (max(weight, 0) if passes_checks else min(weight, 0)), 1), OWNER - 1)
+    adjustment = max(weight, 0) if passes_checks else min(weight, 0)
+    return min(max(priority + added + adjustment, 1), OWNER - 1)
 
 
 def rank_of(priority: int, fitness: int) -> Rank:
-    """Return the rank of a node. An unfit node's priority says how much it serves, and stays below its own."""
-    return Rank(priority) if fitness >= _FIT else Rank(max(min(1 + fitness, priority - 1), 1), is_fit=False)
+    """Return the priority to advertise for a fitness from 0 to 100.
+
+    An unfit node advertises its fitness plus 1, and always less than its normal priority. So if all nodes are unfit,
+    the node that can serve the most wins.
+    """
+    if fitness >= _FIT:
+        return Rank(priority)
+    return Rank(max(min(1 + fitness, priority - 1), 1), is_fit=False)
 
 
 @frozen(kw_only=True)
-class Heard:
+class PeerAdvertisement:
     """A valid advertisement from a peer. `wins_tie` means that its source address is higher than this node's.
 
     `silenced_after` is set for a goodbye whose sender no longer answers for the addresses. The sender stopped answering
@@ -81,7 +91,11 @@ class Heard:
 
 @frozen(kw_only=True)
 class Failover:
-    """The reason for which a router became the holder, as in `kubevip.Cause`, and `Leading.vacant_until`."""
+    """Why a router became the holder, or would become it if its timer expired now.
+
+    `vacant_until` is the time until which no other node can have the addresses. The other fields are those of
+    `kubevip.Cause`.
+    """
 
     kind: str
     why: str
@@ -110,7 +124,7 @@ class Router:
         self.rank = Rank(1, is_fit=False)
         self.failover = _FIRST
         self.split_brains = 0
-        self.holder: Heard | None = None
+        self.holder: PeerAdvertisement | None = None
         self.may_hold = True
         """False: a backup only listens, even when nobody holds."""
         self.other_priorities: tuple[int, ...] | None = None
@@ -121,10 +135,10 @@ class Router:
         self._pause_until = -math.inf
         self._sent_at = -math.inf
         self._second_holder_at = -math.inf
-        self._offered_until = -math.inf
-        self._better_since = math.inf
-        self._until_offer = 0
-        self._has_yielded = False
+        self._offered_until = -math.inf  # until then, this unfit holder yields to any backup that takes over
+        self._better_since = math.inf  # since when this backup has had a higher priority than the holder
+        self._advertisements_until_offer = 0
+        self._has_yielded = False  # whether to advertise once more after yielding to a better holder
 
     def interval_at(self, now: float) -> float:
         """Return the interval that an advertisement carries now."""
@@ -161,11 +175,11 @@ class Router:
         if rank != self.rank:
             self.rank = rank
             self._better_since = math.inf
-            self._until_offer = 0
+            self._advertisements_until_offer = 0
             if self.state is State.HOLDER:
                 self.due = now
 
-    def hear(self, advertisement: Heard, now: float) -> None:
+    def hear(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Handle a peer's advertisement."""
         if self.state is State.HOLDER:
             self._hear_as_holder(advertisement, now)
@@ -187,21 +201,23 @@ class Router:
             self.holder = None
             self.due = now + self._interval
             return None
-        if self.state is State.BACKUP:
+
+        if self.state is State.BACKUP:  # no holder was heard in time
             self.state = State.HOLDER
             self.holder = None
-            self._until_offer = _OFFER_EVERY
+            self._advertisements_until_offer = _OFFER_EVERY
         self._sent_at = now
         self.due = now + self._interval
         self.valid_until = now + LEASE_INTERVALS * self.interval_at(now)
-        self._until_offer -= 1
-        if self.rank.is_fit or self._until_offer > 0:
+        self._advertisements_until_offer -= 1
+        if self.rank.is_fit or self._advertisements_until_offer > 0:
             return self.rank.priority
-        self._until_offer = _OFFER_EVERY
+        self._advertisements_until_offer = _OFFER_EVERY
         self._offered_until = now + 2 * self._interval
         return GOODBYE
 
-    def _hear_as_holder(self, advertisement: Heard, now: float) -> None:
+    def _hear_as_holder(self, advertisement: PeerAdvertisement, now: float) -> None:
+        """Yield to a better router, or to one that has accepted an offer. Otherwise advertise again at once."""
         is_better = (advertisement.priority, advertisement.wins_tie) > (self.rank.priority, False)
         if is_better or (advertisement.priority != GOODBYE and now < self._offered_until):
             self._has_yielded = is_better
@@ -212,8 +228,9 @@ class Router:
             self.split_brains += 1
         self._second_holder_at = now
 
-    def _hear_goodbye(self, advertisement: Heard, now: float) -> None:
-        before = OWNER if self.holder is None else self.holder.priority
+    def _hear_goodbye(self, advertisement: PeerAdvertisement, now: float) -> None:
+        """Schedule the failover after a holder's goodbye: at once if this is the best backup, else after the skew."""
+        holder_priority = OWNER if self.holder is None else self.holder.priority
         self.holder = None
         self.failover = Failover(
             kind="stopped",
@@ -223,15 +240,17 @@ class Router:
             may_be_fault=True,  # a stop, a drain, a crash and a failed check all send the same goodbye
         )
         self.due = now + self._skew(advertisement.interval_seconds)
-        if not self.rank.is_fit and before >= self.rank.priority:
+        if not self.rank.is_fit and holder_priority >= self.rank.priority:
             # If that was an offer, the holder's next advertisement comes first.
             self.due += advertisement.interval_seconds
         elif self.other_priorities is not None:
-            as_good = sum(priority >= self.rank.priority for priority in self.other_priorities)
-            if len(self.other_priorities) == 1 or as_good <= (before >= self.rank.priority):
+            at_least_as_good = sum(priority >= self.rank.priority for priority in self.other_priorities)
+            if holder_priority >= self.rank.priority:
+                at_least_as_good -= 1  # the holder that said goodbye does not compete
+            if len(self.other_priorities) == 1 or at_least_as_good <= 0:
                 self.due = now
 
-    def _vacant_until(self, goodbye: Heard) -> float:
+    def _vacant_until(self, goodbye: PeerAdvertisement) -> float:
         """Return until when no other node can have the addresses after a goodbye.
 
         The sender listens for three intervals before it holds again. A third member might miss this node's
@@ -241,10 +260,11 @@ class Router:
             return -math.inf
         return goodbye.silenced_after + LEASE_INTERVALS * min(goodbye.interval_seconds, self._interval)
 
-    def _hear_as_backup(self, advertisement: Heard, now: float) -> None:
+    def _hear_as_backup(self, advertisement: PeerAdvertisement, now: float) -> None:
+        """Restart the timer, unless this node has been better than the holder for long enough to preempt."""
         is_worse = self.rank.is_fit and advertisement.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
-        if self._fail_back is not None and now >= self._better_since + self._fail_back:  # the timer runs on
+        if self._fail_back is not None and now >= self._better_since + self._fail_back:  # preempt: let the timer expire
             is_lowered = advertisement.priority < min(self.other_priorities or (OWNER,))  # perhaps by a failed check
             self.holder = advertisement
             self.failover = Failover(
@@ -253,10 +273,10 @@ class Router:
         else:
             self._follow(advertisement, now)
 
-    def _follow(self, holder: Heard, now: float) -> None:
+    def _follow(self, holder: PeerAdvertisement, now: float) -> None:
         self._listen(now, Failover(kind="lost", why=f"{holder.sender} is silent", silent_since=now), holder)
 
-    def _listen(self, now: float, failover: Failover, holder: Heard | None = None) -> None:
+    def _listen(self, now: float, failover: Failover, holder: PeerAdvertisement | None = None) -> None:
         """Be a backup that takes over unless it hears an advertisement in time."""
         if self.state is not State.BACKUP:
             self._better_since = math.inf

@@ -1,4 +1,8 @@
-"""Predicts, for `kubevip check`, why a command will be rejected or will fail, and suggests the fix."""
+"""Predicts, for `kubevip check`, why a user's command will be rejected or will fail, and suggests the fix.
+
+The usual cause is that commands run without privileges, in the sandbox of kubevip's systemd unit. No command is run
+here. A command's "words" are its program and arguments, and the `Outlook` says which daemon is being checked.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,14 @@ def find_problems(
     if config.privileged:
         if unit is not None and unit.user != "root":
             yield Severity.WARNING, f"the unit has User={unit.user}, so `privileged` cannot make {words[0]} root"
-    elif obstacles := [*dict.fromkeys(find_obstacles(words, config.environment, unit))]:
-        lines = dict.fromkeys(line for it in obstacles for line in it.lines)
-        other = f", or {' and '.join(lines)} to the unit" if all(it.lines for it in obstacles) else ""
+        return
+
+    obstacles = list(dict.fromkeys(find_obstacles(words, config.environment, unit)))
+    if obstacles:
+        lines = dict.fromkeys(line for it in obstacles for line in it.lines)  # settings to add to the unit file
+        alternative = f", or {' and '.join(lines)} to the unit" if all(it.lines for it in obstacles) else ""
         where = "under kubevip's unit" if lines else "without privileges"
         yield (
             Severity.WARNING,
-            f"{words[0]} runs {where}, and {list_some([it.reason for it in obstacles])}: {REMEDY}{other}",
+            f"{words[0]} runs {where}, and {list_some([it.reason for it in obstacles])}: {REMEDY}{alternative}",
         )
