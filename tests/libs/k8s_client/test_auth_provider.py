@@ -163,11 +163,11 @@ async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: 
 
 @pytest.mark.process
 async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
+    monkeypatch.setattr(kubeconfig, "MIN_USE", timedelta(0))
     async with running(Issuer(), tmp_path) as issuer:
         access = Access(kubeconfig=with_provider(tmp_path, "oidc", issuer.config(**{"id-token": jwt(HOUR)})))
         refused, _ = await read_credentials(access)
-        monkeypatch.setattr(kubeconfig, "SHORTEST_USE", HOUR / 2)
+        monkeypatch.setattr(kubeconfig, "MIN_USE", HOUR / 2)
         for _ in range(2):  # the second refusal comes too soon
             refused, _ = await read_credentials(access, refused.authorization)
             assert refused.authorization == f"Bearer {issuer.given[0]}"
@@ -178,7 +178,7 @@ async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monke
 async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("RETRY_SECONDS", "POLL_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
-    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
+    monkeypatch.setattr(kubeconfig, "MIN_USE", timedelta(0))
     async with running(Issuer(lasts=timedelta(0)), tmp_path) as issuer, create_task_group() as tg:
         sessions = Sessions(Access(kubeconfig=with_provider(tmp_path, "oidc", issuer.config())))
         tg.start_soon(sessions.follow)

@@ -141,7 +141,7 @@ async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, mon
     """Requests go on with the old token while the child runs."""
     for name in ("RETRY_SECONDS", "POLL_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
-    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
+    monkeypatch.setattr(kubeconfig, "MIN_USE", timedelta(0))
     file = with_command(tmp_path, "-c", COMMAND, '{"expirationTimestamp": "2020-01-01T00:00:00Z"}')
     sessions = Sessions(Access(kubeconfig=file))
     async with create_task_group() as tg:
@@ -159,7 +159,7 @@ async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, mon
 async def test_token_of_a_command_is_kept_until_it_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, children: list[object]
 ) -> None:
-    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
+    monkeypatch.setattr(kubeconfig, "MIN_USE", timedelta(0))
     file = with_command(tmp_path, "-c", COMMAND, '{"expirationTimestamp": "2999-01-01T00:00:00Z"}')
     first, _ = await read_credentials(access := Access(kubeconfig=file))
     assert ((await read_credentials(access, "Bearer older"))[0], len(children)) == (first, 1)

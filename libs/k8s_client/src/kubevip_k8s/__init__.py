@@ -1,4 +1,4 @@
-"""Kubernetes for kubevip's plugins: access to the API and copies of its objects, in raw JSON.
+"""The Kubernetes client of kubevip's plugins: requests to the API server, and caches of its objects, as plain JSON.
 
 Each name is imported when it is first used, so that `kubevip check` can load `kubevip_k8s.options` without the rest.
 """
@@ -120,7 +120,7 @@ __all__ = [
     "own_server",
 ]
 
-#: The modules that have these names; the light ones come first.
+#: The modules that define these names. The modules that are quickest to import come first.
 _MODULES = (
     *("fields", "_resources", "_errors", "_api", "_access", "_events", "_retries"),
     *("_cache.reflection", "_cache.reflector", "_cache.pool_maps", "_stand_in", "_http.client", "_control_plane"),
@@ -128,10 +128,12 @@ _MODULES = (
 
 
 def __getattr__(name: str) -> object:
-    for module in _MODULES if name in __all__ else ():
-        if name in (found := vars(import_module(f"{__name__}.{module}"))):
-            globals()[name] = found[name]
-            return found[name]
+    if name in __all__:
+        for module in _MODULES:
+            found = vars(import_module(f"{__name__}.{module}"))
+            if name in found:
+                globals()[name] = found[name]
+                return found[name]
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

@@ -1,4 +1,8 @@
-"""Describes how to reach the API server (`Access`), and the credentials that are read from that description."""
+"""Describes how to reach the Kubernetes API server.
+
+A plugin builds an `Access` from its configuration and passes it to `open_api`. The client then reads the kubeconfig or
+the service account that the `Access` names, and gets `Credentials`. It reads them again whenever they are rotated.
+"""
 
 from __future__ import annotations
 

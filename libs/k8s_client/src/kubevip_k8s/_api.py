@@ -1,4 +1,8 @@
-"""The interface to the Kubernetes API that the plugins use: of a real server, or of one in memory."""
+"""The interface through which kubevip's plugins talk to the Kubernetes API server.
+
+`HttpApi` implements `Api` for a real server, and the test library's `MemoryApi` implements it for a fake cluster. The
+other protocols are optional abilities, which a caller tests for with `isinstance`.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ class SupportsRecovery(Protocol):
 
 
 class Api(Protocol):
-    """A connection to the API with credentials. Any number of requests at a time."""
+    """An authenticated connection to the API server. It can run any number of requests at the same time."""
 
     async def request(
         self,
@@ -68,8 +72,8 @@ class Api(Protocol):
     ) -> AbstractAsyncContextManager[AsyncIterator[JsonObject]]:
         """Open a watch; iterating over it yields its events (`type`, `object`), ERROR events included.
 
-        Entered when the server has accepted it. The iteration ends when the server ends the watch, and raises
-        `TimedOut` when nothing, not even a bookmark, has come for `idle_seconds`.
+        The `async with` block starts when the server has accepted the watch. The iteration ends when the server ends
+        the watch, and raises `TimedOut` when nothing, not even a bookmark, has come for `idle_seconds`.
 
         :raises ApiError: on entering and in the iteration.
         """

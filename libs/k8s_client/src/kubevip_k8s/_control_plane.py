@@ -1,5 +1,8 @@
 """Reaches the API server from a control-plane node: connects to the local server, with the first login that works.
 
+A login is an `Access`: the Pod's service account, or the kubeconfig of one Kubernetes distribution. The Lease election
+of the control plane's virtual IP uses this module, also while the cluster is being created.
+
 The address in a kubeconfig is never used, because it is the virtual IP, which this node may still have to assign. The
 cluster IP is never used either, because kube-proxy provides it, and kube-proxy waits for the virtual IP.
 """
@@ -22,7 +25,7 @@ from kubevip_k8s._http.client import open_api
 SERVER = "https://127.0.0.1:6443"
 SERVER_NAME = "kubernetes"
 
-#: kubeadm's, then those of k3s, rke2 and k0s; before all of them comes the service account of a Pod.
+#: The kubeconfigs of kubeadm, k3s, rke2 and k0s, in the order in which they are tried after the service account.
 KUBECONFIGS = (
     Path("/etc/kubernetes/admin.conf"),
     Path("/etc/kubernetes/super-admin.conf"),
@@ -81,7 +84,7 @@ class _ControlPlaneApi:
 
     def __init__(self, apis: Sequence[Api]) -> None:
         self._apis = tuple(apis)
-        self._refused_at: dict[int, float] = {}  # by position
+        self._refused_at: dict[int, float] = {}  # when each login was last refused, by its index in `_apis`
 
     async def request(
         self,
@@ -156,7 +159,7 @@ class _ControlPlaneApi:
         return next((credentials for credentials in found if credentials is not None), None)
 
     def _order(self) -> list[int]:
-        """Return the positions of the logins, best first; lately refused logins come last."""
+        """Return the positions of the logins, best first; recently refused logins come last."""
         now = current_time()
         lately = {at for at, when in self._refused_at.items() if now - when < REFUSED_SECONDS}
         return sorted(range(len(self._apis)), key=lambda position: position in lately)

@@ -1,4 +1,8 @@
-"""The errors of a request to the API, translated once from HTTP and from Kubernetes' Status objects."""
+"""The errors of a request to the Kubernetes API server.
+
+Callers catch `ApiError` or one of its subclasses, and never see an error of the HTTP library. `Refused` and its
+subclasses are responses of the server. The other errors mean that no usable response arrived.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from kubevip_k8s.fields import as_mapping, as_text
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_LONGEST_MESSAGE = 500
+_MAX_MESSAGE_LENGTH = 500
 
 
 class ApiError(KubevipError):
@@ -30,11 +34,11 @@ class TimedOut(Unreachable):
 
 
 class BadAnswer(ApiError):
-    """The answer is not one of the API: an error page of a proxy, broken JSON, more than the bound."""
+    """The response is not a valid API response: a proxy's error page, broken JSON, or too large."""
 
 
 class TooLarge(BadAnswer):
-    """The answer is longer than the bound."""
+    """The response exceeds the size limit."""
 
 
 class Refused(ApiError):
@@ -104,7 +108,8 @@ def error_of_status(status: int, answer: object, retry_after_seconds: float | No
     """Return the error for HTTP's `status` and the decoded body, which may be a Status object."""
     reason = ""
     message = ""
-    if body := as_mapping(answer):
+    body = as_mapping(answer)
+    if body:
         reason = as_text(body.get("reason"))
         message = as_text(body.get("message"))
     elif answer:
@@ -112,7 +117,7 @@ def error_of_status(status: int, answer: object, retry_after_seconds: float | No
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else Refused)
     if reason == "AlreadyExists":
         kind = AlreadyExists
-    error = kind(status, reason, message.strip()[:_LONGEST_MESSAGE] or "no explanation")
+    error = kind(status, reason, message.strip()[:_MAX_MESSAGE_LENGTH] or "no explanation")
     if isinstance(error, TooManyRequests):
         error.retry_after_seconds = retry_after_seconds
     return error

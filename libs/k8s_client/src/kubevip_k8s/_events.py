@@ -1,5 +1,8 @@
 """Makes Kubernetes Events, which show users the history of an object (`kubectl describe`).
 
+A plugin describes an Event as a `Notice` and passes it to `EventWriter.send`, which returns at once. `EventLimit` drops
+repetitions and applies a rate limit, and `EventWriter.run` creates the remaining Events in the background.
+
 All nodes see the same problem of an object. An Event's name is derived from its content, so the server refuses the
 copies of other nodes, and only one Event exists.
 """
@@ -28,8 +31,8 @@ log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 
-#: events.k8s.io/v1 takes 1024 bytes of note.
-LONGEST_NOTE = 1000
+#: The API events.k8s.io/v1 accepts a note of at most 1024 bytes.
+MAX_NOTE_LENGTH = 1000
 #: The rate limit for each namespace: a burst, then this many Events a second. 5,000 Services may fail over at once.
 EVENT_BURST = 25
 PER_SECOND = 1.0
@@ -41,7 +44,7 @@ REMEMBERED_SECONDS = 3600.0
 
 
 class EventWriter:
-    """Creates Events in turn. No caller waits for an Event; a refused one is logged and dropped.
+    """Creates Events one at a time, in the background. An Event that the server refuses is logged and dropped.
 
     :param controller: the reporting controller: "kubevip.io/source-k8s".
     :param node: the node that the controller runs on.
@@ -55,7 +58,7 @@ class EventWriter:
         self._limit = EventLimit()
         self._waiting: deque[Notice] = deque()  # bounded by the limit
         self._wakeup = Event()
-        self._is_refused = False
+        self._is_refused = False  # whether the last request failed, so that only one failure is a warning
 
     @property
     def dropped(self) -> int:
@@ -64,7 +67,8 @@ class EventWriter:
 
     def has_room(self, about: JsonObject) -> bool:
         """Return whether the rate limit would let an Event about an object pass now."""
-        return self._limit.has_room(identity_of(about)[0], current_time())
+        namespace, _ = key_of(about)
+        return self._limit.has_room(namespace, current_time())
 
     def send(self, notice: Notice) -> None:
         """Send an Event, unless it was sent already or there are too many."""
@@ -128,7 +132,7 @@ def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObj
         "type": "Warning" if notice.is_warning else "Normal",
         "reason": notice.reason,
         "action": notice.reason,
-        "note": notice.note[:LONGEST_NOTE],
+        "note": notice.note[:MAX_NOTE_LENGTH],
         "regarding": regarding,
         "reportingController": controller,
         "reportingInstance": node[:128],
@@ -146,7 +150,7 @@ class _Bucket:
 
     shares: int = 1
     tokens: float = math.inf
-    at: float = 0.0
+    at: float = 0.0  # when `tokens` was last refilled
 
     def has_token(self, now: float) -> bool:
         refilled = self.tokens + (now - self.at) * PER_SECOND * self.shares

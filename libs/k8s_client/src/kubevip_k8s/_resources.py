@@ -1,4 +1,4 @@
-"""The paths of the objects of each kind in the API."""
+"""The kinds of Kubernetes objects that kubevip uses, and the URL paths at which the API server serves them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Resource:
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str = "") -> str:
-        """Return the path of the collection, of one object, or of a part of it ("status").
+        """Return the path of the collection, of one object, or of its subresource ("status").
 
         Without a namespace the collection is that of all namespaces.
         """

@@ -1,4 +1,8 @@
-"""Tries the writes of single objects again, so that an object that the server refuses delays no other."""
+"""Retries failed writes of single Kubernetes objects, so that an object that the server refuses delays no other.
+
+A controller that writes many objects adds a refused object to `Retries`, and skips that object from then on.
+`Retries.run` tries each such object again with its own exponential backoff, until the write succeeds.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
     from kubevip_k8s.fields import Key
 
 FIRST_PAUSE_SECONDS = 1.0
-LONGEST_PAUSE_SECONDS = 60.0
+MAX_PAUSE_SECONDS = 60.0
 #: The pause after an attempt that failed again: any number of refused objects cost five requests a second.
 SPACING_SECONDS = 0.2
 
@@ -41,8 +45,8 @@ class Retries:
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self._failed: dict[Key, tuple[Backoff, str]] = {}
-        self._due: list[tuple[float, Key]] = []
+        self._failed: dict[Key, tuple[Backoff, str]] = {}  # each object's backoff and last error
+        self._due: list[tuple[float, Key]] = []  # a heap of the next attempts, by time
         self._wakeup = Event()
 
     def __contains__(self, key: Key) -> bool:
@@ -57,7 +61,7 @@ class Retries:
     def add(self, key: Key, error: ApiError) -> None:
         """Note that the write of an object failed for the first time."""
         if key not in self._failed:
-            self._postpone(key, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), error)
+            self._postpone(key, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), error)
 
     async def run(self, write: Callable[[Key], Awaitable[object]]) -> None:
         """Call `write` for one object at a time until it raises no `ApiError`; runs until cancelled."""
@@ -65,12 +69,13 @@ class Retries:
             self._wakeup = Event()
             with move_on_at(self._due[0][0] if self._due else math.inf):
                 await self._wakeup.wait()
-                continue
+                continue  # an object was added, and may be due earlier
             _, key = heappop(self._due)
             try:
                 await write(key)
             except ApiError as error:
-                self._postpone(key, self._failed[key][0], error)
+                backoff, _ = self._failed[key]
+                self._postpone(key, backoff, error)
                 await sleep(SPACING_SECONDS)
             else:
                 del self._failed[key]

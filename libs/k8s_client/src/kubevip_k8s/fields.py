@@ -1,4 +1,8 @@
-"""Reads objects of the API, whose shape is unknown: a field that is missing or of the wrong type counts as empty."""
+"""Reads fields from Kubernetes objects in plain JSON, without raising errors.
+
+A field that is missing or has the wrong type is treated as empty. For example, `text(service, "spec", "type")` returns
+"" if the Service has no `spec`. So a malformed object cannot crash the plugin that reads it.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,8 @@ def text(value: object, *path: str) -> str:
 
 def number(value: object, *path: str) -> int:
     """Return the whole number at `path`; 0 where there is none."""
-    return found if type(found := _at(value, path)) is int else 0
+    found = _at(value, path)
+    return found if type(found) is int else 0
 
 
 def objects(value: object, *path: str) -> list[Mapping[str, object]]:

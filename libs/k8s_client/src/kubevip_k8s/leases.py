@@ -1,4 +1,8 @@
-"""The names of Leases, which all plugins agree on: as users write them, and derived from a group's name."""
+"""The names of Kubernetes Leases, on which the Lease election and the Kubernetes source have to agree.
+
+The node that holds a Lease holds a group: a set of virtual IPs that fail over together. A Lease is named in the
+configuration, or after a group, or after a Service. The source can also list Leases in the name of a group.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from kubevip_k8s.options import parse_lease_name as parse_lease_name
 
 _DIGEST_DIGITS = 10
 
-#: The label of Leases that each elect for one group; its value is the name that their names are derived from.
+#: The label of the Leases that belong to a single group. Its value is the base name of those Leases.
 SCOPE_LABEL = "kubevip.io/election"
 
 #: The holder of a Lease that is no longer used for elections, since the nodes elect among themselves by raft.
@@ -58,7 +62,7 @@ def lease_of_service(namespace: str, name: str, annotated: str) -> LeaseName:
 
 
 def lease_in_use(namespace: str, name: str, annotated: str) -> LeaseName:
-    """Return the Lease by which nodes elect for a Service: its own one if the annotation is no name of a Lease."""
+    """Return the Lease of a Service like `lease_of_service`, but ignore an invalid annotation."""
     try:
         return lease_of_service(namespace, name, annotated)
     except ValueError:

@@ -1,4 +1,8 @@
-"""User options for several Kubernetes plugins. Imports nothing heavy: it is loaded by `kubevip check`."""
+"""The configuration keys that several Kubernetes plugins share: how to reach the API server, and where the pools are.
+
+The plugins' configuration classes inherit from these classes, whose docstrings appear in the reference manual. This
+module imports nothing heavy, because `kubevip check` loads it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ if TYPE_CHECKING:
     from kubevip import CertificateSource
     from kubevip_k8s._access import Access
 
-#: RFC 1123, as the API server checks names: of a namespace a label, of other objects a subdomain.
+#: The names that the API server accepts (RFC 1123): a label for a namespace, and a subdomain for other objects.
 LABEL = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 SUBDOMAIN = rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*"
 #: The name of a network interface: the kernel takes 15 bytes without "/" and white space.
@@ -27,7 +31,8 @@ LONGEST_NAME = 253
 #: The ConfigMap of `kubevip manifest --pool`. `plndr` and `kubevip` belong to the administrator.
 MANIFEST_POOLS = "kubevip-pools"
 
-#: The annotation of a Service in which the cloud provider notes the interface of its pool. Users write another one.
+#: The annotation in which kubevip's cloud provider notes the interface of a Service's pool. Users who want another
+#: interface set `kube-vip.io/serviceInterface`.
 POOL_INTERFACE = "kubevip.io/pool-interface"
 
 
@@ -70,7 +75,7 @@ def parse_lease_name(text: str) -> LeaseName:
 
 
 def _check_server(_: object, __: object, url: str | None) -> None:
-    if url is not None and not url.startswith("https://"):  # a token would go in clear
+    if url is not None and not url.startswith("https://"):  # plain HTTP would expose the token
         raise ValueError(f"expected a URL such as https://127.0.0.1:6443, got {url[:80]!r}")
 
 
@@ -178,8 +183,10 @@ def pools_from_environment(environment: Mapping[str, str]) -> dict[str, object] 
     if not environment.get("KUBECONFIG"):
         return None
     keys: dict[str, object] = {}
-    if namespace := environment.get("KUBEVIP_NAMESPACE"):
+    namespace = environment.get("KUBEVIP_NAMESPACE")
+    if namespace:
         keys["namespace"] = namespace
-    if config_map := environment.get("KUBEVIP_CONFIG_MAP"):
+    config_map = environment.get("KUBEVIP_CONFIG_MAP")
+    if config_map:
         keys["configMaps"] = [config_map]
     return keys

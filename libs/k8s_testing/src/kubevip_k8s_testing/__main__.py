@@ -49,11 +49,11 @@ async def _run_fake(arguments: argparse.Namespace, directory: Path, host: str, p
     tls = None if arguments.plain else authority.server_context(directory, [host, *arguments.name])
     trusted = None if arguments.plain else authority.certificate
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        async with served(cluster, host=host, port=port, tls=tls) as place:
+        async with served(cluster, host=host, port=port, tls=tls) as server:
             file = directory / "kubeconfig"
-            write_kubeconfig(file, place.url, cluster.admin_token, authority=trusted)
+            write_kubeconfig(file, server.url, cluster.admin_token, authority=trusted)
             await _make_services(file, arguments.services)
-            _print_access(place.url, file, "fake")
+            _print_access(server.url, file, "fake")
             async for _ in signals:
                 return
 

@@ -1,7 +1,9 @@
-"""A Kubernetes API in memory, without sockets and clock: requests in, answers out, and injected faults.
+"""A fake Kubernetes API server for tests. It keeps its objects in memory, and has no sockets and no clock.
 
-It has no admission, controllers, garbage collection, field managers or quotas, and keeps unknown fields.
-`tests/libs/k8s_client/test_api_server.py` holds it to the real server.
+A test prepares objects and faults on a `FakeCluster`. The code under test reaches it through `MemoryApi` or over HTTP,
+and both pass each request to `answer` or `open_watch`. The fake has no admission, controllers, garbage collection,
+field managers or quotas, and keeps unknown fields. `tests/libs/k8s_client/test_api_server.py` compares it with the real
+server.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ if TYPE_CHECKING:
 
 #: The life of a watch without a timeout. The real server takes 30 to 60 minutes.
 _WATCH_SECONDS = 1800.0
-_LAST_REQUESTS = 100_000
+_MAX_RECORDED_REQUESTS = 100_000
 
 
 class FakeCluster:
@@ -47,7 +49,7 @@ class FakeCluster:
         self.store = Store()
         self.objects = Objects(self.store, now, self._notify_watches)
         #: All requests, the oldest first, refused ones too.
-        self.requests: deque[Request] = deque(maxlen=_LAST_REQUESTS)
+        self.requests: deque[Request] = deque(maxlen=_MAX_RECORDED_REQUESTS)
         #: How long a watch without other events waits for a bookmark, if it wants them.
         self.bookmark_seconds = 60.0
         #: Whether a watch from a compacted version is refused with HTTP 410 instead of an ERROR event.
@@ -119,7 +121,8 @@ class FakeCluster:
         self, fault: Fault, *, when: Callable[[Request], bool] = lambda request: True, times: int | None = None
     ) -> Rule:
         """Inject a fault into the requests that `when` accepts; the first matching rule decides."""
-        self._rules.append(rule := Rule(fault=fault, when=when, times=times))
+        rule = Rule(fault=fault, when=when, times=times)
+        self._rules.append(rule)
         return rule
 
     def heal(self) -> None:
@@ -218,7 +221,8 @@ class FakeCluster:
     def _user(self, request: Request) -> User:
         if request.token is None:
             return ANONYMOUS
-        if (user := self._users.get(request.token)) is None:
+        user = self._users.get(request.token)
+        if user is None:
             raise Refusal(401, "Unauthorized", "Unauthorized")
         return user
 
@@ -228,6 +232,7 @@ class FakeCluster:
 
     @staticmethod
     def _attempt_of(request: Request, target: Target) -> Attempt:
+        """Return the verb and the resource that RBAC has to allow for a request."""
         match request.method, bool(target.name):
             case "GET", _ if request.is_watch:
                 verb = "watch"
@@ -240,18 +245,19 @@ class FakeCluster:
         resource = target.kind.resource
         plural = f"{resource.plural}/{target.part}" if target.part else resource.plural
         name = target.name
-        if not name and request.method == "GET":  # a list of one name counts as that name (apiserver)
+        if not name and request.method == "GET":  # as on the real server, selecting one name matches `resourceNames`
             wanted = [term.partition("=") for term in request.query.get("fieldSelector", "").split(",")]
             name = next((value.lstrip("=") for field, _, value in wanted if field == "metadata.name"), "")
         return Attempt(verb=verb, group=resource.group, resource=plural, namespace=target.namespace, name=name)
 
     def _answer(self, request: Request) -> Answer:
         user = self._user(request)
-        if (answer := discovered(request)) is not None:
+        answer = discovered(request)
+        if answer is not None:
             self._authorize(user, Attempt(verb=request.method.lower(), path=request.path))
             return answer
         if request.path == _ACCESS_REVIEWS and request.method == "POST":
-            return Answer(status=201, body=self._reviewed(user, mapping(request.body)))
+            return Answer(status=201, body=self._review_access(user, mapping(request.body)))
         try:
             target = target_of(request.path)
         except Refusal:
@@ -266,7 +272,7 @@ class FakeCluster:
             case "GET", True:
                 return Answer(body=self.objects.read(target))
             case "GET", False:
-                return Answer(body=self._listed(request, target))
+                return Answer(body=self._list_page(request, target))
             case "POST", False:
                 return Answer(status=201, body=self.objects.create(target, request))
             case "PUT", True:
@@ -285,7 +291,7 @@ class FakeCluster:
                     405, "MethodNotAllowed", "the server does not allow this method on the requested resource"
                 )
 
-    def _listed(self, request: Request, target: Target) -> Document:
+    def _list_page(self, request: Request, target: Target) -> Document:
         resource = target.kind.resource
         query = request.query
         is_exact = query.get("resourceVersionMatch") == "Exact"
@@ -312,6 +318,7 @@ class FakeCluster:
         }
 
     def _token(self, target: Target) -> Answer:
+        """Answer a TokenRequest for a service account."""
         self.objects.read(target)
         token = self.service_account_token(target.namespace, target.name)
         status = {"token": token, "expirationTimestamp": "2100-01-01T00:00:00Z"}
@@ -319,7 +326,8 @@ class FakeCluster:
             status=201, body={"kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1", "status": status}
         )
 
-    def _reviewed(self, user: User, review: Document) -> Document:
+    def _review_access(self, user: User, review: Document) -> Document:
+        """Answer a SelfSubjectAccessReview, as `kubectl auth can-i` sends it."""
         asked = mapping(at(review, "spec", "resourceAttributes"))
         other = mapping(at(review, "spec", "nonResourceAttributes"))
         part = f"/{asked['subresource']}" if asked.get("subresource") else ""

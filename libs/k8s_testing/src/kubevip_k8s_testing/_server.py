@@ -1,4 +1,8 @@
-"""A fake cluster behind HTTP/1.1, with or without TLS. Each connection carries one request at a time."""
+"""Serves the fake Kubernetes API server over HTTP/1.1, with or without TLS, for tests that need a real socket.
+
+`FakeCluster` computes the responses. This module parses the requests, applies the faults that a test has injected, and
+streams the events of watches. Each connection carries one request at a time.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +41,10 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("kubevip.k8s.testing")
 
-_LARGEST_BODY = 3 << 20  # the server's own bound of a request
-_LARGEST_HEAD = 64 << 10
+_MAX_BODY_BYTES = 3 << 20  # the real server's limit
+_MAX_HEADER_BYTES = 64 << 10
 _GRACE_SECONDS = 1.0
-_GONE = (EndOfStream, BrokenResourceError, ClosedResourceError, ConnectionError)
+_DISCONNECT_ERRORS = (EndOfStream, BrokenResourceError, ClosedResourceError, ConnectionError)
 
 
 @frozen(kw_only=True)
@@ -79,44 +83,47 @@ async def served(
 
 
 class _Connection:
+    """Serves the requests of one client connection in order."""
+
     def __init__(self, cluster: FakeCluster, stream: ByteStream) -> None:
         self._cluster = cluster
         self._stream = stream
-        self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=_LARGEST_HEAD)
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=_MAX_HEADER_BYTES)
 
     async def run(self) -> None:
         try:
             while (asked := await self._receive()) is not None:
                 await self._while_connected(*asked)
-                if self._wire.our_state is not h11.DONE or self._wire.their_state is not h11.DONE:
+                if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
                     break
-                self._wire.start_next_cycle()
-        except (*_GONE, Unreachable, h11.RemoteProtocolError) as error:
+                self._http.start_next_cycle()
+        except (*_DISCONNECT_ERRORS, Unreachable, h11.RemoteProtocolError) as error:
             _log.debug("connection ends: %r", error)
         finally:
             with move_on_after(_GRACE_SECONDS, shield=True):
                 await self._stream.aclose()
 
     async def _event(self) -> object:
-        while (event := self._wire.next_event()) is h11.NEED_DATA:
+        while (event := self._http.next_event()) is h11.NEED_DATA:
             try:
-                self._wire.receive_data(await self._stream.receive())
-            except _GONE:
-                self._wire.receive_data(b"")
+                self._http.receive_data(await self._stream.receive())
+            except _DISCONNECT_ERRORS:
+                self._http.receive_data(b"")
         return event
 
     async def _receive(self) -> tuple[h11.Request, bytes] | None:
-        if not isinstance(head := await self._event(), h11.Request):
+        http_request = await self._event()
+        if not isinstance(http_request, h11.Request):
             return None
         body = bytearray()
         while isinstance(part := await self._event(), h11.Data):
             body += part.data
-            if len(body) > _LARGEST_BODY:
-                await self._refuse(Refusal(413, "RequestEntityTooLarge", f"limit is {_LARGEST_BODY}"))
+            if len(body) > _MAX_BODY_BYTES:
+                await self._refuse(Refusal(413, "RequestEntityTooLarge", f"limit is {_MAX_BODY_BYTES}"))
                 return None
-        return head, bytes(body)
+        return http_request, bytes(body)
 
-    async def _while_connected(self, head: h11.Request, body: bytes) -> None:
+    async def _while_connected(self, http_request: h11.Request, body: bytes) -> None:
         """Serve one request, and stop as soon as the client has gone.
 
         :raises Unreachable: the connection is broken, or a fault drops it.
@@ -127,17 +134,17 @@ class _Connection:
             async def watch_client() -> None:
                 try:
                     while data := await self._stream.receive():
-                        self._wire.receive_data(data)
-                except _GONE:
+                        self._http.receive_data(data)
+                except _DISCONNECT_ERRORS:
                     group.cancel_scope.cancel()
 
             try:
-                request = self._request(head, body)
+                request = self._request(http_request, body)
                 if isinstance(request, Refusal):
                     await self._refuse(request)
                 else:
                     await self._serve(request, lambda: group.start_soon(watch_client))
-            except (Unreachable, *_GONE):  # raised outside the group, which would wrap it
+            except (Unreachable, *_DISCONNECT_ERRORS):  # raised outside the group, which would wrap it
                 is_broken = True
             group.cancel_scope.cancel()
         if is_broken:
@@ -147,20 +154,24 @@ class _Connection:
         fault = self._cluster.fault_of(request)
         if request.is_watch or fault is not None or self._cluster.is_frozen:
             watch_client()
-        match fault := await delay_or_drop(self._cluster, fault, request):
+        fault = await delay_or_drop(self._cluster, fault, request)
+        match fault:
             case Fail(retry_after_seconds=seconds):
                 more = [] if seconds is None else [("Retry-After", str(seconds))]
                 await self._refuse(Refusal(fault.status, fault.reason, fault.message), more)
             case Raw():
-                await self._whole(fault.status, fault.body, fault.content_type)
+                await self._send_response(fault.status, fault.body, fault.content_type)
             case None:
                 await thawed(self._cluster)
-                await (self._watch(request) if request.is_watch else self._answer(self._cluster.answer(request)))
+                if request.is_watch:
+                    await self._watch(request)
+                else:
+                    await self._answer(self._cluster.answer(request))
 
     @staticmethod
-    def _request(head: h11.Request, body: bytes) -> Request | Refusal:
-        headers = {name.decode().lower(): value.decode("latin-1") for name, value in head.headers}
-        target = urlsplit(head.target.decode())
+    def _request(http_request: h11.Request, body: bytes) -> Request | Refusal:
+        headers = {name.decode().lower(): value.decode("latin-1") for name, value in http_request.headers}
+        target = urlsplit(http_request.target.decode())
         scheme, _, token = headers.get("authorization", "").partition(" ")
         content_type = headers.get("content-type", "application/json").partition(";")[0].strip()
         if body and not content_type.endswith(("json", "yaml")):
@@ -170,7 +181,7 @@ class _Connection:
         except ValueError as error:
             return bad_request(f"the body is not JSON: {error}")
         return Request(
-            method=head.method.decode(),
+            method=http_request.method.decode(),
             path=target.path,
             query={name: values[-1] for name, values in parse_qs(target.query, keep_blank_values=True).items()},
             content_type=content_type,
@@ -179,22 +190,22 @@ class _Connection:
         )
 
     async def _refuse(self, refusal: Refusal, more: list[tuple[str, str]] | None = None) -> None:
-        await self._whole(refusal.status, json.dumps(refusal.document).encode(), "application/json", more)
+        await self._send_response(refusal.status, json.dumps(refusal.document).encode(), "application/json", more)
 
     async def _answer(self, answer: Answer) -> None:
         if isinstance(answer.body, str):
-            await self._whole(answer.status, answer.body.encode(), "text/plain; charset=utf-8")
+            await self._send_response(answer.status, answer.body.encode(), "text/plain; charset=utf-8")
         else:
-            await self._whole(answer.status, json.dumps(answer.body).encode(), "application/json")
+            await self._send_response(answer.status, json.dumps(answer.body).encode(), "application/json")
 
-    async def _whole(
+    async def _send_response(
         self, status: int, body: bytes, content_type: str, more: list[tuple[str, str]] | None = None
     ) -> None:
         headers = [("Content-Type", content_type), ("Content-Length", str(len(body))), *(more or ())]
         await self._send(h11.Response(status_code=status, headers=headers), h11.Data(data=body), h11.EndOfMessage())
 
     async def _send(self, *events: h11.Event) -> None:
-        await self._stream.send(b"".join(self._wire.send(event) or b"" for event in events))
+        await self._stream.send(b"".join(self._http.send(event) or b"" for event in events))
 
     async def _watch(self, request: Request) -> None:
         try:

@@ -1,7 +1,7 @@
-"""A real API server with its etcd, as processes, where their programs are found. Needs the extra `testing`.
+"""Runs a real Kubernetes API server and its etcd as child processes, for tests. Needs the extra `testing`.
 
-The programs are looked for in the directory KUBEBUILDER_ASSETS (as envtest of controller-runtime has it), then where
-`make apiserver` leaves them; etcd on PATH, too.
+This module looks for the programs in the directory KUBEBUILDER_ASSETS, as controller-runtime's envtest does, and then
+where `make apiserver` puts them. It also looks for etcd on PATH.
 """
 
 from __future__ import annotations
@@ -146,8 +146,10 @@ def _ask_etcd(url: str, body: object) -> Any:
 
 
 def _version(server: Path) -> str:
-    said = subprocess.run([str(server), "--version"], capture_output=True, text=True, check=True, timeout=START_SECONDS)
-    return said.stdout.split()[-1]
+    result = subprocess.run(
+        [str(server), "--version"], capture_output=True, text=True, check=True, timeout=START_SECONDS
+    )
+    return result.stdout.split()[-1]
 
 
 @contextmanager

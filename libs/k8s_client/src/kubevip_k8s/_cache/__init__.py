@@ -1,1 +1,1 @@
-"""Copies of collections of objects, kept up to date."""
+"""Local caches of Kubernetes objects, which a list and a watch keep up to date."""

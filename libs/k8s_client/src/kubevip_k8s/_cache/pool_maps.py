@@ -1,4 +1,9 @@
-"""Follows the objects that describe address pools: kubevip's ConfigMaps, and MetalLB's objects."""
+"""Watches the Kubernetes objects that define address pools: kubevip's ConfigMaps, and MetalLB's objects.
+
+An address pool is a range of addresses for Services of type LoadBalancer. The plugins that allocate or announce those
+addresses run `PoolMaps`. It keeps each kind of object in a `Reflector` (a list-and-watch cache), parses all objects
+again after each change, and passes the resulting `Pools` to a callback.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +30,8 @@ if TYPE_CHECKING:
 
 #: Changes of MetalLB's objects are batched for this long, so that a new pool is not seen without its advertisement.
 GATHER_SECONDS = 0.3
-#: Longer texts of YAML are read in a thread, so that no heartbeat waits.
-_SHORT_TEXT = 2000
+#: Longer YAML is parsed in a thread, because parsing it on the event loop could delay the election's heartbeats.
+_MAX_INLINE_CHARACTERS = 2000
 
 
 class PoolMaps:
@@ -51,9 +56,9 @@ class PoolMaps:
                 # No copy is saved of a collection that counts as absent. A watch from version "0" sends all objects.
                 may_be_absent = more.get("is_optional") or more.get("is_custom")
                 was_absent = may_be_absent and any(recall(it.path) is not None for it in self._own)
-                return recall(made.path) or (("0", {}) if was_absent else None)
+                return recall(reflector.path) or (("0", {}) if was_absent else None)
 
-            made: Reflector[JsonObject] = Reflector(
+            reflector: Reflector[JsonObject] = Reflector(
                 api,
                 resource,
                 keep=partial(_kept, resource),
@@ -62,7 +67,7 @@ class PoolMaps:
                 recall=recall_copy,
                 **more,
             )
-            return made
+            return reflector
 
         self._own = [
             follow(
@@ -82,20 +87,20 @@ class PoolMaps:
             ]
         self._namespaces = follow(NAMESPACES, None)
         self._changed = Event()
-        self._last_valid = LastValid()
+        self._last_valid = LastValid()  # keeps a pool usable after an invalid edit
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:
-        """All copies; namespaces are listed only when a pool selects by their labels."""
+        """All watched caches. Namespaces are listed only if a pool selects them by their labels."""
         return *self._own, *self._metallb, self._namespaces
 
     @property
     def problem(self) -> str:
-        """Why the pools may be old; "" if they are followed."""
+        """Why the pools may be out of date, or "" if all watches work."""
         return next((it.problem for it in self.reflectors if it.problem), "")
 
     async def run(self, on_pools: Callable[[Pools], None]) -> None:
-        """Call `on_pools` when all objects were looked for, and after each change; runs until cancelled."""
+        """Call `on_pools` once all objects have been listed, and again after each change, until cancelled."""
         needed = [*self._own, *self._metallb]
         async with create_task_group() as tg:
             for reflector in needed:
@@ -117,11 +122,12 @@ class PoolMaps:
         self._changed.set()
 
     async def _read(self) -> Pools:
-        own, metallb = ([found for it in some for found in it.objects.values()] for some in (self._own, self._metallb))
+        own = [found for it in self._own for found in it.objects.values()]
+        metallb = [found for it in self._metallb for found in it.objects.values()]
         namespaces = {name: labels_of(it, "metadata", "labels") for (_, name), it in self._namespaces.objects.items()}
         read = partial(read_pools, *own, metallb=metallb, namespaces=namespaces, last_valid=self._last_valid)
         data = (item for it in (*own, *metallb) for item in labels_of(it, "data").items())
-        is_long = sum(len(text) for key, text in data if key.startswith(("pool-", "config"))) > _SHORT_TEXT
+        is_long = sum(len(text) for key, text in data if key.startswith(("pool-", "config"))) > _MAX_INLINE_CHARACTERS
         return await in_background(read) if is_long else read()
 
 

@@ -1,7 +1,9 @@
-"""Keeps a copy of a collection of objects, and says which request comes next. Sans-IO.
+"""The list-and-watch protocol of Kubernetes, without I/O: keeps a local copy of a collection of objects.
 
-List in pages, watch from the version of the list, follow bookmarks; when the server no longer has the version, list
-again and report the difference ("Efficient detection of changes", Kubernetes API concepts).
+`Reflector` sends the requests and passes the responses to `Reflection`, which updates the copy and returns the changes.
+The client lists the collection in pages, and then watches from the list's resourceVersion. If the server no longer has
+that version, the client lists again, and `Reflection` reports the difference. See "Efficient detection of changes" in
+the Kubernetes API concepts.
 """
 
 from __future__ import annotations
@@ -55,8 +57,8 @@ class Reflection(Generic[KeptT]):
         self.objects: dict[Key, KeptT] = {}
         self.version: str | None = None
         self._keep = keep
-        self._versions: dict[Key, str] = {}
-        self._listed: dict[Key, KeptT] = {}
+        self._versions: dict[Key, str] = {}  # the resourceVersion of each object in the copy
+        self._listed: dict[Key, KeptT] = {}  # the objects of the list in progress
         self._listed_versions: dict[Key, str] = {}
 
     def restore(self, version: str, objects: Mapping[Key, KeptT]) -> list[Change[KeptT]]:
@@ -64,11 +66,11 @@ class Reflection(Generic[KeptT]):
         assert not self.objects
         self.version = version
         self.objects = dict(objects)
-        self._versions = dict.fromkeys(self.objects, "")  # a list, should one be needed, reports all of them
+        self._versions = dict.fromkeys(self.objects, "")  # unknown, so the next list reports each as modified
         return [Change(kind=ChangeKind.ADDED, key=key, object=kept) for key, kept in self.objects.items()]
 
     def begin_list(self) -> None:
-        """Forget a list that was begun; the current copy stays until the next one is whole."""
+        """Start a new list. The current copy stays in use until that list is complete."""
         self.version = None
         self._listed = {}
         self._listed_versions = {}
@@ -91,7 +93,8 @@ class Reflection(Generic[KeptT]):
         metadata = as_mapping(page.get("metadata"))
         if page.get("items") is not None or "resourceVersion" not in metadata:
             raise BadAnswer("expected a list of objects")
-        if token := as_text(metadata.get("continue")):
+        token = as_text(metadata.get("continue"))
+        if token:
             return token
         self.version = as_text(metadata["resourceVersion"])
         return None
@@ -103,7 +106,7 @@ class Reflection(Generic[KeptT]):
         return now.isdecimal() and then.isdecimal() and int(now) < int(then)
 
     def end_list(self) -> list[Change[KeptT]]:
-        """Make the list the copy, and return the difference."""
+        """Replace the copy with the completed list, and return the difference."""
         changes = [
             Change(kind=ChangeKind.DELETED, key=key, object=old, old=old)
             for key, old in self.objects.items()
@@ -157,9 +160,10 @@ def key_of(found: JsonObject) -> Key:
 
     :raises BadAnswer: the object has no name.
     """
-    if not (key := fields.key_of(found))[1]:
+    namespace, name = fields.key_of(found)
+    if not name:
         raise BadAnswer("an object without a name")
-    return key
+    return namespace, name
 
 
 def _object(value: object) -> JsonObject:

@@ -1,4 +1,9 @@
-"""Keeps a copy of a collection of objects up to date, across lost connections."""
+"""Keeps a local copy of a collection of Kubernetes objects up to date, across lost connections.
+
+A plugin makes one `Reflector` for each kind of object that it needs, and runs it with a callback for the changes. The
+reflector lists the objects, watches them, and retries with a backoff after any error. If the first list fails, it can
+start from a copy that an earlier process saved. `Reflection` has the copy itself, and this module does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -47,18 +52,18 @@ IDLE_SECONDS = 75.0
 WATCH_SECONDS = 300.0
 #: The first and the longest pause after a failure, each jittered to between half of it and the whole.
 FIRST_PAUSE_SECONDS = 0.2
-LONGEST_PAUSE_SECONDS = 30.0
-#: When a server answers again, waiting reflectors go on within this time, each at another moment.
+MAX_PAUSE_SECONDS = 30.0
+#: When the server responds again, each waiting reflector resumes after a random delay up to this limit.
 RECOVERY_SECONDS = 1.0
 #: A watch that ends normally in less time than this is treated as a failure. Otherwise a proxy that closes watches at
 #: once would cause hundreds of requests a second.
-SHORTEST_WATCH_SECONDS = 1.0
+MIN_WATCH_SECONDS = 1.0
 #: This many changes of a list are reported in one go, about 2 ms of work for the receiver; then other tasks run.
 SLICE_CHANGES = 25
-#: With a saved copy at hand, the server has this long to give a newer one.
+#: The timeout of the first list if a saved copy exists, which is used if the list fails.
 RECALL_SECONDS = 3.0
 #: This many consecutive 429 responses are not a problem, because a healthy server sends them while it fills its cache.
-USUAL_DEFERRALS = 3
+MAX_NORMAL_THROTTLES = 3
 
 
 class Reflector(Generic[KeptT]):
@@ -92,7 +97,7 @@ class Reflector(Generic[KeptT]):
         self.synced = Latest(False)
         self.problem = ""
         self.refusal = Latest("")
-        """The reason why the server refuses the collection to these credentials, or has none; else ""."""
+        """The error while the collection is forbidden (403) or does not exist (404), and otherwise ""."""
         self.requests = 0
         """How many lists (pages) and watches were asked for."""
         self._api = api
@@ -102,10 +107,10 @@ class Reflector(Generic[KeptT]):
         selectors = {"fieldSelector": field_selector, "labelSelector": label_selector}
         self._selectors = {key: text for key, text in selectors.items() if text}
         self._reflection = Reflection(keep)
-        self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-        self._woken_at = -math.inf
-        self._has_been_away = False
-        self._deferrals = 0
+        self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        self._woken_at = -math.inf  # when the server's recovery last cut a pause short
+        self._must_check_version = False  # set after an outage; see `_check_version`
+        self._throttles = 0  # consecutive 429 responses
         self._is_optional = is_optional
         self._is_custom = is_custom
         self._page_objects = PAGE_OBJECTS
@@ -122,7 +127,7 @@ class Reflector(Generic[KeptT]):
 
     @property
     def version(self) -> str | None:
-        """The version of the copy; None while there is none that is whole."""
+        """The resourceVersion of the copy, or None while there is no complete copy."""
         return self._reflection.version if self.synced.value else None
 
     async def run(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
@@ -144,30 +149,31 @@ class Reflector(Generic[KeptT]):
                 pause = self._next_pause()
             except ApiError as error:
                 is_outage = isinstance(error, Unreachable | ServerError)
-                self._has_been_away |= is_outage
+                self._must_check_version |= is_outage
                 await self._note_failure(error, on_changes)
                 pause = self._next_pause()
                 if isinstance(error, TooManyRequests) and error.retry_after_seconds is not None:
                     pause = max(pause, error.retry_after_seconds)
             else:
-                pause = 0.0 if current_time() - began >= SHORTEST_WATCH_SECONDS else self._next_pause()
+                pause = 0.0 if current_time() - began >= MIN_WATCH_SECONDS else self._next_pause()
             await self._wait(pause, is_outage=is_outage)
 
     async def _note_failure(self, error: ApiError, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
+        """Record a failed list or watch. If there is no copy yet, start with an empty or a saved one."""
         is_absent = self._is_custom and isinstance(error, NotFound)
         if (is_absent or (self._is_optional and isinstance(error, Forbidden))) and not self.objects:
             self.problem = ""
             if not self.synced.value:
                 await self._report_changes([], on_changes)
             return
-        self._deferrals += isinstance(error, TooManyRequests)
-        if not isinstance(error, TooManyRequests) or self._deferrals > USUAL_DEFERRALS:
+        self._throttles += isinstance(error, TooManyRequests)
+        if not isinstance(error, TooManyRequests) or self._throttles > MAX_NORMAL_THROTTLES:
             if not self.problem:
                 log.warning("cannot follow %s: %s", self._path, error)
             self.problem = str(error)
         if isinstance(error, BadAnswer):  # a watch from the same version would send it again
             self._reflection.begin_list()
-        if not self.synced.value:  # after a refusal, too: a running process also goes on with its copy
+        if not self.synced.value:  # also after a 403, because a running process would keep its copy too
             await self._begin_with_copy(on_changes)
         if isinstance(error, Forbidden | NotFound) and self.refusal.value != self.problem:
             self.refusal.set(self.problem)
@@ -204,11 +210,12 @@ class Reflector(Generic[KeptT]):
                 return page
 
     async def _begin_with_copy(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
-        if (copy := self._recall()) is None:
+        copy = self._recall()
+        if copy is None:
             return
         version, objects = copy
         log.warning("%s: begins with the %d objects that it knew before", self._path, len(objects))
-        self._has_been_away = True
+        self._must_check_version = True
         await self._report_changes(self._reflection.restore(version, objects), on_changes)
 
     async def _report_changes(
@@ -232,7 +239,7 @@ class Reflector(Generic[KeptT]):
         }
         self.requests += 1
         async with self._api.watch(self._path, query=query, idle_seconds=IDLE_SECONDS) as events:
-            if self._has_been_away:
+            if self._must_check_version:
                 await self._check_version()
             if self.problem:
                 log.info("follows %s again", self._path)
@@ -260,21 +267,21 @@ class Reflector(Generic[KeptT]):
         page = await self._api.request(
             "GET", self._path, query=query, timeout_seconds=LIST_SECONDS, each=lambda item: None
         )
-        self._has_been_away = False
+        self._must_check_version = False
         if self._reflection.is_ahead_of(page):
             raise Gone(410, "", "the server has gone back to an older version, as after a restored backup")
 
     async def _wait(self, seconds: float, *, is_outage: bool) -> None:
-        """Wait for `seconds`; after an outage only until the server answers another request of this process.
+        """Wait for `seconds`. During an outage, stop waiting when the server answers another request of this process.
 
-        The wait is cut short once per longest pause at most: the server may fail for this reflector alone.
+        That happens at most once in `MAX_PAUSE_SECONDS`, because the server may be failing only for this reflector.
         """
         if not is_outage or not isinstance(self._api, SupportsRecovery):
             await sleep(seconds)
             return
         end = current_time() + seconds
         with move_on_at(end):
-            await sleep(max(0.0, self._woken_at + LONGEST_PAUSE_SECONDS - current_time()))
+            await sleep(max(0.0, self._woken_at + MAX_PAUSE_SECONDS - current_time()))
             await self._api.recovered()
             self._woken_at = current_time()
             await sleep(RECOVERY_SECONDS * self._rng.random())
@@ -285,7 +292,7 @@ class Reflector(Generic[KeptT]):
 
     def _note_answer(self) -> None:
         self.problem = ""
-        self._deferrals = 0
+        self._throttles = 0
         if self.refusal.value:
             self.refusal.set("")
 

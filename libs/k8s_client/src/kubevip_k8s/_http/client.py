@@ -1,4 +1,8 @@
-"""Asks the API over HTTP: bounds the time and size of each answer, and translates errors."""
+"""The HTTP client for the Kubernetes API server, based on aiohttp.
+
+Plugins call `open_api` and get an `HttpApi`, which sends requests and opens watches. The client limits the time and the
+size of each response, and translates every failure into an `ApiError`. `Sessions` provides the current credentials.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,7 @@ async def open_api(access: Access) -> AsyncGenerator[HttpApi]:
         tg.start_soon(follow)
         try:
             yield HttpApi(sessions)
-        except Exception as error:  # raised below, as it is: callers look for ApiError, not for groups
+        except Exception as error:  # raised below, because the task group would wrap it in an ExceptionGroup
             failure = error
         finally:
             following.cancel()
@@ -155,7 +159,7 @@ class HttpApi:
             self._sessions.record_outcome(is_answered=response.status < 500)
             try:
                 if not 200 <= response.status < 300:
-                    await self._refuse(what, response)
+                    await self._raise_for_status(what, response)
                 yield response
             finally:
                 # A response that was read to its end has given its connection back already. Any other connection is
@@ -164,7 +168,7 @@ class HttpApi:
                     response.connection.transport.abort()
                 response.close()
 
-    async def _refuse(self, what: str, response: aiohttp.ClientResponse) -> None:
+    async def _raise_for_status(self, what: str, response: aiohttp.ClientResponse) -> None:
         """Raise the error for the answer's status."""
         try:
             text = await _read_whole(what, response, MAX_REFUSAL_BYTES)
@@ -265,23 +269,24 @@ def _seconds(text: str | None) -> float | None:
 
 
 class Lines:
-    """Bytes in, whole lines out; a line may not be longer than `max_bytes`."""
+    """Splits the byte stream of a watch into lines. A line may not be longer than `max_bytes`."""
 
     def __init__(self, max_bytes: int) -> None:
-        self._most_bytes = max_bytes
+        self._max_bytes = max_bytes
         self._parts: list[bytes] = []
         self._size = 0
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that `data` ends, without their ends, and without empty ones.
 
-        :raises BadAnswer: a line is longer than the bound.
+        :raises BadAnswer: a line is longer than the limit.
         """
         *ended, rest = data.split(b"\n")
         lines: list[bytes] = []
         for piece in ended:
             self._add_piece(piece)
-            if line := b"".join(self._parts).strip():
+            line = b"".join(self._parts).strip()
+            if line:
                 lines.append(line)
             self._parts = []
             self._size = 0
@@ -290,7 +295,7 @@ class Lines:
 
     def _add_piece(self, piece: bytes) -> None:
         self._size += len(piece)
-        if self._size > self._most_bytes:
-            raise BadAnswer(f"a watch sent a line of more than {self._most_bytes} bytes")
+        if self._size > self._max_bytes:
+            raise BadAnswer(f"a watch sent a line of more than {self._max_bytes} bytes")
         if piece:
             self._parts.append(piece)

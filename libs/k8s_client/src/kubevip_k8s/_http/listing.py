@@ -1,6 +1,8 @@
-"""Decodes a list one object at a time, so that other tasks can run and the objects are never all in memory.
+"""Decodes a Kubernetes list response one object at a time, so that other tasks can run in between.
 
-No I/O. The JSON library cannot pause while it decodes: 500 objects of 5 KB would block the event loop for 30 ms.
+The JSON library cannot pause while it decodes: 500 objects of 5 KB would block the event loop for 30 ms. So this module
+parses the outer object and its array `items` itself, and uses the library for each single value. The decoded objects
+are also never all in memory. No I/O.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ _SPACE = re.compile(r"[ \t\n\r]*")
 
 
 class Listing:
-    """The text of a list. `rest` has its fields besides the items, once all is decoded.
+    """An incremental decoder of one response. At the end, `rest` has the list's fields other than `items`.
 
     :param what: names the request in errors.
     """
@@ -39,26 +41,27 @@ class Listing:
 
         :raises BadAnswer: the text is no JSON object.
         """
-        end = self._at + SLICE_CHARACTERS
+        end = self._position + SLICE_CHARACTERS
         for item in self._items:
             each(item)
-            if self._at >= end:
+            if self._position >= end:
                 return True
         return False
 
     def _read_items(self) -> Iterator[object]:
-        for _ in self._parts("{", "}"):
-            if not isinstance(name := self._value(), str) or not self._skip(":"):
+        for _ in self._members("{", "}"):
+            name = self._value()
+            if not isinstance(name, str) or not self._skip(":"):
                 raise self._broken()
-            if name == "items" and self._text.startswith("[", self._at):
-                yield from (self._value() for _ in self._parts("[", "]"))
+            if name == "items" and self._text.startswith("[", self._position):
+                yield from (self._value() for _ in self._members("[", "]"))
             else:
                 self.rest[name] = self._value()
-        if self._at != len(self._text):
+        if self._position != len(self._text):
             raise self._broken()
 
-    def _parts(self, begin: str, end: str) -> Iterator[None]:
-        """Yield before each part of an object or array, which the caller then reads."""
+    def _members(self, begin: str, end: str) -> Iterator[None]:
+        """Step through a JSON object or array. Yield before each member, which the caller then reads."""
         if not self._skip(begin):
             raise self._broken()
         is_first = True
@@ -70,21 +73,23 @@ class Listing:
 
     def _value(self) -> object:
         try:
-            value, end = self._raw_decode(self._text, self._at)
+            value, end = self._raw_decode(self._text, self._position)
         except (ValueError, RecursionError):
             raise self._broken() from None
         self._move_to(end)
         return value
 
-    def _skip(self, sign: str) -> bool:
-        """Skip `sign` if it comes next; return whether it did."""
-        if is_next := self._text.startswith(sign, self._at):
-            self._move_to(self._at + 1)
+    def _skip(self, character: str) -> bool:
+        """Skip `character` if it comes next; return whether it did."""
+        is_next = self._text.startswith(character, self._position)
+        if is_next:
+            self._move_to(self._position + 1)
         return is_next
 
     def _move_to(self, at: int) -> None:
-        """Go on at `at`, behind any white space."""
-        self._at: int = found.end() if (found := _SPACE.match(self._text, at)) else at
+        """Move to the index `at`, and skip any white space there."""
+        space = _SPACE.match(self._text, at)
+        self._position: int = space.end() if space else at
 
     def _broken(self) -> BadAnswer:
         return BadAnswer(f"{self._what}: not a list in JSON: {self._text[:80]!r}")

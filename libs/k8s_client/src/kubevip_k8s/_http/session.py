@@ -1,4 +1,9 @@
-"""Keeps an HTTP session with current credentials: reads them again when a file changes or a server refuses them."""
+"""Keeps an HTTP session to the Kubernetes API server supplied with current credentials.
+
+Tokens and certificates are rotated while kubevip runs. `Sessions.follow` reads them again when a file changes, when
+they are about to expire, or when the server refuses them. New credentials get a new aiohttp session. The old session is
+closed after its last request has ended, so that an open watch is not interrupted.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ STALE_SECONDS = 300.0
 class Reachability:
     """Whether one server responds. Shared within the process, so that all clients resume as soon as an outage ends.
 
-    Each part of kubevip has its own connection and its own backoff. An election retries quickly. A reflector may wait
+    Each plugin has its own connection and its own backoff. An election retries quickly. A watch may wait
     for half a minute, but resumes as soon as the election gets a response. Use it only on the event loop's thread.
     """
 
@@ -69,7 +74,7 @@ class Session:
     credentials: Credentials
     http: aiohttp.ClientSession
     reachability: Reachability
-    _users: int = 0
+    _users: int = 0  # the number of requests in progress
     _is_replaced: bool = False
 
     @asynccontextmanager
@@ -101,9 +106,9 @@ class Sessions:
     def __init__(self, access: Access) -> None:
         self._access = access
         self._session: Session | None = None
-        self._error: NoAccess | None = None
+        self._error: NoAccess | None = None  # why the last attempt to read the credentials failed
         self._first_read_done = Event()
-        self._is_refused = Event()
+        self._is_refused = Event()  # set when the server answers 401
         self._read_at = -STALE_SECONDS
         self._renew_at: datetime | None = None
 

@@ -1,4 +1,8 @@
-"""Finds the certificates of a kubeconfig, so that the core reports their expiry. `loader` reports its mistakes."""
+"""Finds the certificates in a kubeconfig, so that kubevip's core can warn before they expire.
+
+This module skips anything that it cannot read, because `loader` already reports the mistakes in a kubeconfig. The
+functions `part`, `rows` and `text` return a mapping, a list of mappings and a string from data of an unknown shape.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Turns an `Access` into credentials: a kubeconfig, or the service account that Kubernetes gives to a Pod."""
+"""Reads the credentials for the Kubernetes API server, from a kubeconfig or from the Pod's service account.
+
+The HTTP client calls `read_credentials` at its start and whenever the credentials may have changed. An `Access` says
+where to look. A `Login` is the parsed context of a kubeconfig, which may still refer to other files. This module reads
+those files, and chooses the HTTP proxy from the environment.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +129,8 @@ def _of_service_account(access: Access) -> Credentials:
 
 
 def _bearer(token_file: Path) -> str:
-    if not (token := token_file.read_text(encoding="ascii").strip()):
+    token = token_file.read_text(encoding="ascii").strip()
+    if not token:
         raise ValueError(f"{token_file}: the file is empty")
     return f"Bearer {token}"
 
@@ -144,14 +150,14 @@ def _trust(login: Login) -> str:
 
 
 def _describe(error: Exception, access: Access, files: Sequence[Path]) -> str:
-    """Describe an error in one line; shortly where the access is one of several."""
+    """Describe an error in one line. Leave out the remedy if `access` is only one of several alternatives."""
     if not files and isinstance(error, OSError):
         return "there is no token" if access.is_optional else f"{error.filename}: {error.strerror}; {_NO_TOKEN}"
     if isinstance(error, FileNotFoundError) and error.filename in (None, *map(str, files)):
         what = "no such file" if len(files) == 1 else "none of these files exists"
-        return (
-            what if access.is_optional else f"{what} yet; make one, or name another with `kubeconfig` or --kubeconfig"
-        )
+        if access.is_optional:
+            return what
+        return f"{what} yet; make one, or name another with `kubeconfig` or --kubeconfig"
     if isinstance(error, OSError) and error.strerror:
         is_other = error.filename and error.filename not in map(str, files)  # the message names the kubeconfigs already
         return f"{error.filename}: {error.strerror}" if is_other else error.strerror
@@ -169,8 +175,8 @@ def proxy_for(server: str, environment: Mapping[str, str]) -> str | None:
     proxy = _variable(environment, f"{address.scheme}_proxy")
     if not proxy or is_this_machine(server):
         return None
-    excepted = [word.strip().lower() for word in _variable(environment, "no_proxy").split(",") if word.strip()]
-    if any(_stands_for(word, host, address.port) for word in excepted):
+    exceptions = [word.strip().lower() for word in _variable(environment, "no_proxy").split(",") if word.strip()]
+    if any(_matches_no_proxy(word, host, address.port) for word in exceptions):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
@@ -188,8 +194,8 @@ def is_this_machine(url: str) -> bool:
         return host == "localhost" or host.endswith(".localhost")
 
 
-def _stands_for(word: str, host: str, port: int | None) -> bool:
-    """Return whether a word of NO_PROXY means `host`."""
+def _matches_no_proxy(word: str, host: str, port: int | None) -> bool:
+    """Return whether an entry of NO_PROXY matches `host` and `port`."""
     if word == "*":
         return True
     try:

@@ -1,7 +1,8 @@
-"""Reads the login from a kubeconfig, by running `loader` in a child process, and caches the result.
+"""Reads the login (the server and the credentials) from a kubeconfig, and caches the result.
 
-The child takes about a second. So it runs only when a kubeconfig has changed, or when a token from a command or an
-`auth-provider` expires or is refused. Renewed tokens stay in memory; kubevip never writes to a kubeconfig.
+The module `loader` parses the file in a child process, which keeps the large package `kubernetes` out of kubevip's
+memory. The child takes about a second. So it runs only when a kubeconfig has changed, or when a token from a command or
+an `auth-provider` expires or is refused. Renewed tokens stay in memory; kubevip never writes to a kubeconfig.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ if TYPE_CHECKING:
 
 #: A command that gives tokens may ask a cloud for them.
 LOADER_SECONDS = 45.0
-#: A token is used for this fraction of its lifetime. A token without a known expiry is used for `_UNKNOWN_LIFE`,
+#: A token is used for this fraction of its lifetime. A token without a known expiry is used for `_UNKNOWN_LIFETIME`,
 #: because the shortest lifetime among the large clouds is 14 minutes.
-_USED_PART = 0.8
-_UNKNOWN_LIFE = timedelta(minutes=5)
+_USED_FRACTION = 0.8
+_UNKNOWN_LIFETIME = timedelta(minutes=5)
 #: The minimum time between two children for unchanged files, also when this machine's clock is wrong.
-SHORTEST_USE = timedelta(seconds=10)
+MIN_USE = timedelta(seconds=10)
 
-disk = CapacityLimiter(1)  # a disk that stalls costs one thread, and never the event loop
+#: Limits file reads to one thread, so that a stalled disk blocks only that thread.
+disk = CapacityLimiter(1)
 
+#: The inode, change time and size of each file, or None for a missing file.
 FileStates = tuple[tuple[int, int, int] | None, ...]
 
 
@@ -70,8 +73,8 @@ class _Reading:
     states: FileStates = ()
     login: Login | None = None
     error: str = ""
-    renew_at: datetime | None = None
-    keep_until: datetime | None = None
+    renew_at: datetime | None = None  # when to run the child again; None: only after a file has changed
+    keep_until: datetime | None = None  # the earliest time for that, even if the server refuses the token
 
 
 _readings: defaultdict[tuple[tuple[Path, ...], str | None], _Reading] = defaultdict(_Reading)
@@ -124,11 +127,12 @@ def _readable(files: Sequence[Path]) -> list[str]:
 
 
 async def _read_again(reading: _Reading, files: list[str], context: str | None, *, is_due: bool) -> None:
+    """Run the child, store its result in `reading`, and schedule the next run."""
     renewed = reading.login.renewed if reading.login is not None else dict[str, object]()
     result = await run_loader({"files": files, "context": context, "renewed": renewed, "is_due": is_due})
     now = datetime.now(UTC)
     reading.error = result.pop("error", "")
-    reading.renew_at = reading.keep_until = now + SHORTEST_USE
+    reading.renew_at = reading.keep_until = now + MIN_USE
     if reading.error:
         reading.renew_at = None if result.get("is_lasting") else reading.renew_at
         return
@@ -136,9 +140,9 @@ async def _read_again(reading: _Reading, files: list[str], context: str | None, 
     if not login.is_temporary:
         reading.renew_at = None
     elif login.end is None:
-        reading.renew_at = now + _UNKNOWN_LIFE
+        reading.renew_at = now + _UNKNOWN_LIFETIME
     else:
-        reading.renew_at = now + max((datetime.fromtimestamp(login.end, UTC) - now) * _USED_PART, SHORTEST_USE)
+        reading.renew_at = now + max((datetime.fromtimestamp(login.end, UTC) - now) * _USED_FRACTION, MIN_USE)
 
 
 async def run_loader(request: Mapping[str, object]) -> dict[str, Any]:
@@ -153,7 +157,8 @@ async def run_loader(request: Mapping[str, object]) -> dict[str, Any]:
                     await child.stdin.send(json.dumps(request).encode())
                     await child.stdin.aclose()
                 printed = b"".join([part async for part in child.stdout])
-                if status := await child.wait():
+                status = await child.wait()
+                if status:
                     return {"error": f"its reader ended with status {status}; is the package `kubernetes` installed?"}
                 result: dict[str, Any] = json.loads(printed)
                 return result

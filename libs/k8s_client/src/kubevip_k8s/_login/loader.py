@@ -1,8 +1,8 @@
-"""Reads kubeconfigs with the package `kubernetes`, in a process that ends at once: `python -m` with this module.
+"""Parses kubeconfigs with the package `kubernetes`. The module `kubeconfig` runs this as a short-lived process.
 
-Standard input is one JSON object, the arguments of `read_login`. Standard output is one too: the fields of
-`kubeconfig.Login`, or {"error": a line for people}, with "is_lasting" where only another kubeconfig helps. No file is
-written, since a Pod's root may be read-only.
+Standard input is one JSON object, the arguments of `read_login`. Standard output is also a JSON object: the fields of
+`kubeconfig.Login`, or {"error": MESSAGE}. An error has "is_lasting" if a retry is useless until the kubeconfig changes.
+No file is written, since a Pod's root may be read-only.
 
 The package merges the files, runs the command of `exec`, and renews the token of an `auth-provider`. Each place where
 it differs from kubectl is fixed here, and has a comment that begins with "The package".
@@ -44,9 +44,9 @@ Values = dict[str, Any]
 
 #: The commands that have replaced each `auth-provider`.
 _REPLACEMENTS = {"gcp": "gke-gcloud-auth-plugin", "azure": "Azure's kubelogin", "oidc": "kubelogin"}
-#: Any of these keys counts more than an `auth-provider` other than gcp and oidc.
+#: Each of these keys takes precedence over an `auth-provider`, unless that is gcp or oidc.
 _OTHER_CREDENTIALS = ("exec", "token", "tokenFile", "username", "client-certificate", "client-certificate-data")
-#: The token of an `auth-provider` is renewed so long before its end.
+#: The token of an `auth-provider` is renewed this long before it expires.
 _MARGIN = timedelta(minutes=1)
 #: RFC 7515, 3.1: header, payload and signature in base64url. Some issuers pad them.
 _JWT = re.compile(r"[\w-]+=*\.([\w-]+)=*\.[\w-]*=*", re.ASCII)
@@ -70,7 +70,8 @@ class Entry:
 
     def get(self, key: str, kind: type = str) -> Any:
         """Return the value of a key; the empty value of `kind` where the key is missing."""
-        if not isinstance(value := self.values.get(key), kind | None):
+        value = self.values.get(key)
+        if not isinstance(value, kind | None):
             expected = {str: "text; put it in quotes", bool: "true or false", list: "a list"}[kind]
             raise ValueError(f"{self.place}: {key}: expected {expected}")
         return value or kind()
@@ -81,12 +82,15 @@ class Entry:
 
     def path(self, key: str) -> str:
         """Return the file that a key names, or "". The package looks for a user's files beside the cluster's file."""
-        return os.path.join(os.path.dirname(self.file), name) if (name := self.get(key)) else ""
+        name = self.get(key)
+        return os.path.join(os.path.dirname(self.file), name) if name else ""
 
     def pem(self, key: str) -> dict[str, str]:
-        """Return a certificate or key as {"text": PEM} or {"file": path}, else {}; `key`-data counts first."""
-        if not (encoded := self.get(f"{key}-data")):
-            return {"file": path} if (path := self.path(key)) else {}
+        """Return a certificate or key as {"text": PEM} or {"file": path}, else {}; `key`-data takes precedence."""
+        encoded = self.get(f"{key}-data")
+        if not encoded:
+            path = self.path(key)
+            return {"file": path} if path else {}
         try:
             return {"text": b64decode(encoded).decode("ascii", errors="ignore")}
         except ValueError as error:
@@ -94,7 +98,8 @@ class Entry:
 
     def pem_text(self, key: str) -> str:
         """Return the text of a certificate, also where the key names a file."""
-        if "file" not in (found := self.pem(key)):
+        found = self.pem(key)
+        if "file" not in found:
             return found.get("text", "")
         return Path(found["file"]).read_text(encoding="ascii", errors="ignore")
 
@@ -102,14 +107,15 @@ class Entry:
 def read_login(files: list[str], context: str | None, renewed: Values, is_due: bool) -> Values:
     """Return the server and the credentials of a context, or of the current one.
 
-    :param renewed: the field of that name of the last result.
+    :param renewed: the tokens that an earlier run has renewed, which the kubeconfig does not have.
     :param is_due: renew the token of an `auth-provider` although it has not run out.
     :raises ValueError: naming the key that is missing, wrong or not supported; it shows no secret.
     """
     cluster, user = _read_context(files, context)
     if not cluster.get("server"):
         raise ValueError(f"{cluster.place}: server is missing")
-    if (proxy := cluster.get("proxy-url")) and not proxy.lower().startswith(("http://", "https://")):
+    proxy = cluster.get("proxy-url")
+    if proxy and not proxy.lower().startswith(("http://", "https://")):
         raise ValueError(f"{cluster.place}: proxy-url: only http:// and https:// are supported")
     login = {
         "file": cluster.file,
@@ -122,21 +128,24 @@ def read_login(files: list[str], context: str | None, renewed: Values, is_due: b
         "key": user.pem("client-key"),
         "headers": list(_impersonation(user)),
     }
-    if broken := [name for name, value in login["headers"] if not value.isprintable()]:
+    broken = [name for name, value in login["headers"] if not value.isprintable()]
+    if broken:
         raise ValueError(f"{user.place}: {broken[0]}: expected one line of text")
     if bool(login["certificate"]) != bool(login["key"]):
         raise ValueError(f"{user.place}: client-certificate and client-key belong together; give both or none")
 
     provider = user.entry("auth-provider")
-    if provider.get("name") in ("gcp", "oidc") or (
-        provider.values and not any(map(user.values.get, _OTHER_CREDENTIALS))
-    ):
+    has_other_credentials = any(map(user.values.get, _OTHER_CREDENTIALS))
+    if provider.get("name") in ("gcp", "oidc") or (provider.values and not has_other_credentials):
         return login | _provider_token(user, renewed, is_due)
-    if token_file := user.path("tokenFile"):  # The package prefers a stale `token`, and keeps the file's last newline.
+    token_file = user.path("tokenFile")
+    if token_file:  # The package prefers a stale `token`, and keeps the file's last newline.
         return login | {"token_file": token_file}
     if user.get("token") or user.get("username"):
         return login | {"authorization": _authorize({key: user.get(key) for key in ("token", "username", "password")})}
-    return login | _run_command(user.entry("exec"), cluster) if user.values.get("exec") else login
+    if user.values.get("exec"):
+        return login | _run_command(user.entry("exec"), cluster)
+    return login
 
 
 def _read_context(files: list[str], name: str | None) -> tuple[Entry, Entry]:
@@ -171,7 +180,10 @@ def _read_context(files: list[str], name: str | None) -> tuple[Entry, Entry]:
         raise ValueError("it has no current-context; set it with `kubectl config use-context`, or name one")
     context = find("context", name)
     cluster = find("cluster", context.get("cluster"))
-    return cluster, find("user", user) if (user := context.get("user")) else Entry("user", None, context.file)
+    user = context.get("user")
+    if not user:
+        return cluster, Entry("user", None, context.file)
+    return cluster, find("user", user)
 
 
 def _impersonation(user: Entry) -> Iterator[tuple[str, str]]:
@@ -181,7 +193,8 @@ def _impersonation(user: Entry) -> Iterator[tuple[str, str]]:
     if not user.get("as") and (groups or extra.values or user.get("as-uid")):
         raise ValueError(f"{user.place}: as-uid, as-groups and as-user-extra need `as`, the name of a user")
     for header, key in (("User", "as"), ("Uid", "as-uid")):
-        if value := user.get(key):
+        value = user.get(key)
+        if value:
             yield f"Impersonate-{header}", value
     yield from (("Impersonate-Group", str(group)) for group in groups)
     for key in extra.values:
@@ -198,7 +211,9 @@ def _authorize(user: Values) -> str:
         "clusters": [{"name": "-", "cluster": {}}],
         "users": [{"name": "-", "user": user}],
     }
-    KubeConfigLoader(config, "-").load_and_set(found := Configuration())
+    loader = KubeConfigLoader(config, "-")
+    found = Configuration()
+    loader.load_and_set(found)
     return str(found.api_key.get("BearerToken", ""))
 
 
@@ -211,8 +226,10 @@ def _run_command(command: Entry, cluster: Entry) -> Values:
     if command.get("interactiveMode") == "Always":
         raise ValueError(f"{command.place}: interactiveMode Always is not supported: nobody is there to answer")
     variables = (Entry(f"{command.place}: env", item, command.file) for item in command.get("env", list))
+    if "/" in name:
+        name = command.path("command")
     settings = command.values | {
-        "command": (name := command.path("command") if "/" in name else name),
+        "command": name,
         "args": [str(argument) for argument in command.get("args", list)],
         "env": [{"name": it.get("name"), "value": it.get("value")} for it in variables],
     }
@@ -222,7 +239,8 @@ def _run_command(command: Entry, cluster: Entry) -> Values:
     try:
         status = Entry(name, ExecProvider(ConfigNode("exec", settings), None, ConfigNode("", described)).run(), "")
     except OSError as error:
-        hint = f"; {hint}" if (hint := command.get("installHint")) else ""
+        install_hint = command.get("installHint")
+        hint = f"; {install_hint}" if install_hint else ""
         raise NoToken(f"exec: {name} cannot be run: {error.strerror}{hint}") from None
     except ConfigException as error:
         raise NoToken(f"exec: {name}: {str(error).removeprefix('exec: ')[:300]}") from None
@@ -265,9 +283,11 @@ def _current_token(name: str, config: Entry) -> tuple[str, datetime | None]:
     """Return the token in the settings of an `auth-provider`, or "", and its end. The package knows no azure."""
     if name != "oidc":
         return config.get("access-token"), _read_time(config.values.get("expiry" if name == "gcp" else "expires-on"))
-    if not (token := config.get("id-token")):
+    token = config.get("id-token")
+    if not token:
         return "", None
-    if (found := _JWT.fullmatch(token)) is None:
+    found = _JWT.fullmatch(token)
+    if found is None:
         raise ValueError("the id-token is no JWT, which has three parts with a dot between them")
     try:
         end = json.loads(urlsafe_b64decode(found[1] + "==")).get("exp")  # RFC 7519, 4.1.4
@@ -296,9 +316,11 @@ def _renew(name: str, config: Entry) -> Values:
 
 def _renew_oidc(config: Entry) -> Values:
     settings = {key: config.get(key) for key in ("idp-issuer-url", "client-id", "refresh-token")}
-    if missing := [key for key, value in settings.items() if not value]:
+    missing = [key for key, value in settings.items() if not value]
+    if missing:
         raise ValueError(f"{' and '.join(missing)} must be set to renew it")
-    if not (issuer := settings["idp-issuer-url"].rstrip("/")).startswith("https://"):
+    issuer = settings["idp-issuer-url"].rstrip("/")
+    if not issuer.startswith("https://"):
         raise ValueError("idp-issuer-url must begin with https://")
     # The package verifies no issuer without a CA, and writes a CA to a temporary file.
     system = "".join(map(ssl.DER_cert_to_PEM_cert, make_tls_context().get_ca_certs(binary_form=True)))
@@ -306,18 +328,19 @@ def _renew_oidc(config: Entry) -> Values:
         trusted = config.pem_text("idp-certificate-authority") or system
     except OSError as error:
         raise ValueError(f"{error.filename}: {error.strerror}") from None
-    os.write(authority := open_memory(), trusted.encode())
+    authority = open_memory()
+    os.write(authority, trusted.encode())
     settings |= {
         "idp-issuer-url": issuer,
         "idp-certificate-authority": f"/proc/self/fd/{authority}",
         "client-secret": config.get("client-secret"),
-        "id-token": _EXPIRED_JWT,
+        "id-token": _EXPIRED_JWT,  # an expired token makes the package fetch a new one
     }
     # The package reads answers of any size.
     resource.setrlimit(resource.RLIMIT_DATA, (_MAX_MEMORY_BYTES, _MAX_MEMORY_BYTES))
     try:
         _authorize({"auth-provider": {"name": "oidc", "config": settings}})
-    except Exception as error:  # of four libraries, whose texts may show secrets
+    except Exception as error:  # four libraries may raise here, and their messages may contain secrets
         raise ValueError(f"the issuer {_describe_failure(error)}") from None
     if settings["id-token"] == _EXPIRED_JWT:
         raise ValueError("the issuer gives none: idp-issuer-url or client-id seems wrong")
@@ -326,7 +349,8 @@ def _renew_oidc(config: Entry) -> Values:
 
 def _describe_failure(error: BaseException) -> str:
     """Describe, without secrets, why an issuer gave no token."""
-    if re.fullmatch(r"[a-z_]{1,40}", code := str(getattr(error, "error", ""))):  # RFC 6749, 5.2
+    code = str(getattr(error, "error", ""))
+    if re.fullmatch(r"[a-z_]{1,40}", code):  # RFC 6749, 5.2
         return f"refuses to renew it ({code})"
     if isinstance(error, KeyError):
         return f"gives no {error.args[0]}"

@@ -1,6 +1,7 @@
-"""Makes TLS contexts from certificates in memory.
+"""Makes the TLS context for the Kubernetes API server, and explains why a server's certificate was rejected.
 
-No file is written: the root file system may be read-only, and a key that reached a disk may be found there.
+The certificates and the key are passed to OpenSSL in memory. No file is written, because the root file system may be
+read-only, and because a private key could later be recovered from the disk.
 """
 
 from __future__ import annotations

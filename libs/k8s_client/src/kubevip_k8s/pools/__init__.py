@@ -1,6 +1,7 @@
-"""Address pools, as values: which addresses a Service may have, and which nodes announce them.
+"""Address pools: which addresses a Kubernetes Service may get, and which nodes announce them.
 
-Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are those of kube-vip's cloud provider:
+This package does no I/O. `read_pools` takes ConfigMaps and MetalLB's objects, and returns `Pools`. The keys of the
+ConfigMaps are those of kube-vip's cloud provider:
 
 | key | value |
 |---|---|
@@ -12,7 +13,7 @@ Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are th
 | `interface-NAMESPACE`, `interface-global` | the network interface of the addresses |
 
 Named pools are in keys `pool-NAME`, or in MetalLB's objects. Besides those a namespace has one pool, the first
-existing one of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network stands for all of its
+existing one of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network means all of its
 addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """
 

@@ -1,4 +1,7 @@
-"""Converts the configuration of MetalLB before 0.13, which was one YAML text, into today's objects."""
+"""Converts the configuration of MetalLB before 0.13, which was one YAML text, into MetalLB's current custom resources.
+
+kubevip can then read the address pools and BGP peers of an old MetalLB with the same code as those of a new one.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ if TYPE_CHECKING:
     from kubevip_k8s._api import JsonObject
 
 #: The parser takes about a second for this many characters.
-LONGEST_TEXT = 256 * 1024
+MAX_TEXT_LENGTH = 256 * 1024
 
-#: For each part: today's name of each key.
+#: For each kind of entry: the old keys, with the names that they have in the custom resources.
 _POOL = {"addresses": "addresses", "auto-assign": "autoAssign", "avoid-buggy-ips": "avoidBuggyIPs"}
 _ADVERTISEMENT = {
     "aggregation-length": "aggregationLength",
@@ -57,8 +60,8 @@ def load_yaml(text: str) -> object:
     :raises ValueError: when the text is no YAML, or too long; the message quotes nothing, as the text may have
         passwords.
     """
-    if len(text) > LONGEST_TEXT:
-        raise ValueError(f"is longer than {LONGEST_TEXT // 1024} KiB")
+    if len(text) > MAX_TEXT_LENGTH:
+        raise ValueError(f"is longer than {MAX_TEXT_LENGTH // 1024} KiB")
     try:
         return yaml.load(text, Loader=yaml.SafeLoader)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
@@ -81,14 +84,17 @@ def convert_legacy(config: object, namespace: str) -> tuple[list[JsonObject], li
     for index, pool in enumerate(_list(config, "address-pools")):
         converter.add_pool(pool, f"address-pools[{index}].")
     for index, peer in enumerate(_list(config, "peers")):
-        spec = converter.rename(peer, _PEER, path := f"peers[{index}].")
-        if selectors := _list(peer, "node-selectors"):
+        path = f"peers[{index}]."
+        spec = converter.rename(peer, _PEER, path)
+        selectors = _list(peer, "node-selectors")
+        if selectors:
             spec["nodeSelectors"] = [converter.rename(it, _SELECTOR, f"{path}node-selectors.") for it in selectors]
         converter.add("BGPPeer", f"peer{index + 1}", spec)
     for index, profile in enumerate(_list(config, "bfd-profiles")):
         spec = converter.rename(profile, _PROFILE, f"bfd-profiles[{index}].", "name")
         converter.add("BFDProfile", fields.text(profile, "name"), spec)
-    if aliases := fields.inner(config, "bgp-communities"):
+    aliases = fields.inner(config, "bgp-communities")
+    if aliases:
         communities = [{"name": name, "value": value} for name, value in aliases.items()]
         converter.add("Community", "communities", {"communities": communities})
     return converter.objects, converter.unknown
@@ -111,7 +117,8 @@ class _Converter:
 
     def rename(self, value: object, names: Mapping[str, str], path: str, *others: str) -> dict[str, object]:
         """Return a mapping with today's keys; `others` are known keys that the caller reads."""
-        if (found := fields.as_mapping(value)) is not value:
+        found = fields.as_mapping(value)
+        if found is not value:
             raise ValueError(f"{path.rstrip('.') or 'the configuration'}: expected a mapping")
         self.unknown += [f"{path}{str(key)[:80]}" for key in found if key not in names and key not in others]
         return {names[key]: it for key, it in found.items() if key in names}

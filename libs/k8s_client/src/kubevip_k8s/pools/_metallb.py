@@ -1,4 +1,9 @@
-"""Reads MetalLB's objects into pools with their advertisements, and into peers."""
+"""Reads MetalLB's custom resources, so that kubevip can replace MetalLB without a change of its configuration.
+
+An IPAddressPool becomes a `Pool`, with the L2Advertisements and BGPAdvertisements that cover it. A BGPPeer becomes a
+`Peer`. An invalid object is reported as a problem, and its last valid version stays in use (`LastValid`). `Spec` reads
+typed fields from an object, and `Places` say which object and field a problem is about.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +54,7 @@ class MetalLB:
     """The `pools` (each with the places of its object) and `peers` that MetalLB's objects describe.
 
     :param objects: the custom resources, ConfigMaps and Secrets of MetalLB's namespace, each with its `kind`.
-    :param namespaces: as for `read_named_pool`.
+    :param namespaces: returns the labels of each namespace. It is called only if a pool selects by them.
     :param problems: the list that gets the problems.
     """
 
@@ -68,6 +73,8 @@ class MetalLB:
             self._convert_config_map()
         pools = self._read_all("IPAddressPool", lambda name, spec: read_named_pool(name, spec, namespaces))
         self._labels = {_name(it): labels_of(it, "metadata", "labels") for it in self._of_kind("IPAddressPool")}
+
+        # The names that Community objects give to BGP communities.
         self._aliases = {
             fields.text(alias, "name"): fields.text(alias, "value")
             for it in self._of_kind("Community")
@@ -87,7 +94,8 @@ class MetalLB:
                 problems.append(self._places_of(found).problem(message, severity=Severity.WARNING))
         self.pools: list[tuple[Pool, Places]] = []
         for found in self._of_kind("IPAddressPool"):
-            if (pool := pools.get(_name(found))) is None:
+            pool = pools.get(_name(found))
+            if pool is None:
                 continue
             own = tuple(it for names, it in advertisements if pool.key in names)
             places = self._places_of(found)

@@ -1,4 +1,8 @@
-"""Reads a named pool, which a key of the ConfigMap and MetalLB's IPAddressPool write with the same fields."""
+"""Reads a named address pool, from which Kubernetes Services get their addresses.
+
+Such a pool is a key `pool-NAME` in kubevip's ConfigMap, or MetalLB's IPAddressPool. Both have the same fields, which
+`Spec` reads with their types checked. The pool's `Audience` says which Services may use it.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str,
     ranges = [spec.convert("addresses", it, _read_addresses) for it in spec.texts("addresses")]
     if not ranges:
         raise spec.refuse("addresses", "expected a list of networks or ranges")
-    spec.flag("avoidBuggyIPs")  # .0 and .255 go only to Services that ask for them anyway
+    spec.flag("avoidBuggyIPs")  # accepted but not needed: .0 and .255 are never allocated automatically
     allocation = spec.inner("serviceAllocation")
     listed = allocation.texts("namespaces")
     selectors = allocation.selectors("namespaceSelectors")

@@ -1,4 +1,8 @@
-"""The pools of a cluster: which of them a Service may use, and how their addresses are announced."""
+"""The address pools of a Kubernetes cluster: which pools a Service may use, and how their addresses are announced.
+
+`read_pools` builds these values from ConfigMaps and MetalLB's objects. kubevip's cloud provider uses them to allocate
+addresses to Services. The Kubernetes source uses them to choose the nodes that announce an address, by ARP or BGP.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,10 @@ GLOBAL = "global"
 
 @frozen(kw_only=True)
 class Route:
-    """The BGP attributes of an advertisement. `lengths` are those of the IPv4 and the IPv6 prefix; no `peers`: all."""
+    """The BGP attributes of an advertisement.
+
+    `lengths` are the prefix lengths for IPv4 and IPv6. `peers` names the peers that get the route; empty means all.
+    """
 
     communities: tuple[str, ...] = ()
     local_preference: int = 0
@@ -31,7 +38,7 @@ class Route:
 
 @frozen(kw_only=True)
 class Advertisement:
-    """Says which `nodes` announce the addresses of `services`: by a BGP `route`, or else by the source's announcers.
+    """Says which `nodes` announce the addresses of `services`: by a BGP `route`, or else by default (usually ARP).
 
     `interfaces` are the interfaces to announce on; empty means any. Each `preferred` selector that a node matches adds
     its weight to the node's score, and a node with the highest score is preferred.
@@ -46,7 +53,7 @@ class Advertisement:
 
 @frozen(kw_only=True)
 class Peer:
-    """A router, as an item of `peers` of the announcer `bgp`, and the nodes that peer with it."""
+    """A BGP router, and the `nodes` that connect to it. `section` is its entry for the BGP plugin's key `peers`."""
 
     name: str
     nodes: Selectors
@@ -141,11 +148,16 @@ class Pools:
     @_named.default  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType, reportUntypedFunctionDecorator]
     def _sort_named(self) -> tuple[tuple[Pool, Audience], ...]:
         named = [(pool, pool.audience) for pool in self.pools.values() if pool.audience is not None]
-        return tuple(sorted(named, key=lambda it: (not it[1].priority, it[1].priority, it[0].key)))
+
+        def order(entry: tuple[Pool, Audience]) -> tuple[bool, int, str]:
+            pool, audience = entry
+            return not audience.priority, audience.priority, pool.key  # the priority 0 comes last
+
+        return tuple(sorted(named, key=order))
 
     @property
     def singles(self) -> frozenset[IPAddress]:
-        """The addresses that any pool writes alone."""
+        """The addresses that any pool lists individually, and not as part of a range."""
         return frozenset(address for pool in self.pools.values() for address in pool.singles)
 
     def pool_of(self, namespace: str) -> Pool | None:
@@ -155,7 +167,8 @@ class Pools:
     def open_to(self, namespace: str, labels: Mapping[str, str]) -> list[Pool]:
         """Return the pools that a Service may use: reserved named pools, its namespace's pool, then unreserved ones."""
         named = [(pool, it.is_everybody) for pool, it in self._named if it.includes(namespace, labels)]
-        reserved, common = ([pool for pool, is_common in named if is_common is wanted] for wanted in (False, True))
+        reserved = [pool for pool, is_common in named if not is_common]
+        common = [pool for pool, is_common in named if is_common]
         return [*reserved, *filter(None, [self.pool_of(namespace)]), *common]
 
     def named_pool_with(self, address: IPAddress) -> Pool | None:
@@ -172,5 +185,5 @@ class Pools:
 
 
 def keys_of(namespace: str) -> tuple[str, ...]:
-    """Return the keys that the pool of a namespace may have; the first existing one counts, as with kube-vip."""
+    """Return the keys that the pool of a namespace may have; the first that exists applies, as with kube-vip."""
     return (f"cidr-{namespace}", f"cidr-{GLOBAL}", f"range-{namespace}", f"range-{GLOBAL}")

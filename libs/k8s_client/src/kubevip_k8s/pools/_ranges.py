@@ -1,4 +1,8 @@
-"""Ranges of addresses, and how they are written."""
+"""The ranges of IP addresses that make up an address pool for Kubernetes Services.
+
+A user writes a range as a network ("192.168.0.200/29") or as two ends ("192.168.0.10-192.168.0.20"). This module parses
+both forms, and rejects addresses that cannot be virtual IPs.
+"""
 
 from __future__ import annotations
 
@@ -108,16 +112,20 @@ def read_range(text: str) -> AddressRange:
 
 
 def _usable(found: AddressRange, text: str) -> AddressRange:
+    """Return `found`, or raise `ValueError` if one of its ends cannot be a virtual IP."""
     if found.first.is_unspecified and found.size == 1:
         raise ValueError(f"{text[:80]} asks for DHCP, which is not supported in a pool: let Services ask for 0.0.0.0")
     for end in (found.first, found.last):
-        if why := why_unusable(end) or ("is link-local, which no router passes on" if end.is_link_local else ""):
+        why = why_unusable(end)
+        if not why and end.is_link_local:
+            why = "is link-local, which no router passes on"
+        if why:
             raise ValueError(f"{text[:80]}: {end} {why}")
     return found
 
 
 def merged(ranges: Iterable[AddressRange]) -> Iterator[AddressRange]:
-    """Yield the same addresses in ascending order, each once."""
+    """Yield the same addresses as the fewest ranges, in ascending order."""
     last: AddressRange | None = None
     for found in sorted(ranges, key=lambda it: (it.version, int(it.first))):
         if last is not None and found.version == last.version and int(found.first) <= int(last.last) + 1:

@@ -1,4 +1,9 @@
-"""Reads the ConfigMaps of pools, and adds MetalLB's. An invalid entry is left out and reported; the rest counts."""
+"""Reads the address pools for Kubernetes Services from kubevip's ConfigMaps, and adds the pools of MetalLB.
+
+The keys of the ConfigMaps are those of kube-vip's cloud provider, such as `cidr-NAMESPACE` and `range-global`, plus
+`pool-NAME` for a named pool in YAML. An invalid entry is left out and reported as a `Problem`, and the other entries
+still apply. `Places` say which object and key a problem is about.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ def read_pools(
     namespaces: Mapping[str, Mapping[str, str]] | None = None,
     last_valid: LastValid | None = None,
 ) -> Pools:
-    """Return the pools of all ConfigMaps together; of a key that is in several, the first counts.
+    """Return the pools of all ConfigMaps together. If several have the same key, the first ConfigMap wins.
 
     :param metallb: the custom resources, ConfigMaps and Secrets of MetalLB's namespace, each with its `kind`.
     :param namespaces: the labels of each namespace.
@@ -60,9 +65,9 @@ class _Reader:
         self._namespaces = namespaces
         self._needs_namespaces = False
         self._last_valid = last_valid
-        self._pool_places: dict[str, Places] = {}
-        self._texts: dict[str, str] = {}
-        self._places: dict[str, Places] = {}
+        self._pool_places: dict[str, Places] = {}  # where each pool is defined
+        self._texts: dict[str, str] = {}  # the value of each key
+        self._places: dict[str, Places] = {}  # the ConfigMap that each key came from
         self._problems: list[Problem] = []
 
     def collect(self, config_map: JsonObject) -> None:
@@ -89,7 +94,8 @@ class _Reader:
         for key in sorted(self._texts):
             if key in ("search-order", "skip-end-ips-in-cidr") or key.startswith("pool-"):
                 continue
-            if (namespace := self._namespace(key)) is None:
+            namespace = self._namespace(key)
+            if namespace is None:
                 continue
             if key.startswith(("cidr-", "range-")):
                 pools[key] = self._pool(key, skips_ends=skips_ends)
@@ -118,7 +124,8 @@ class _Reader:
 
     def _named_pools(self) -> Iterator[tuple[Pool, Places]]:
         for key in sorted(it for it in self._texts if it.startswith("pool-")):
-            if pool := self._last_valid.read("pool", key, partial(self._named_pool, key), self._problems):
+            pool = self._last_valid.read("pool", key, partial(self._named_pool, key), self._problems)
+            if pool:
                 yield pool, self._places[key].below("data", key)
 
     def _named_pool(self, key: str) -> Pool:
@@ -150,7 +157,8 @@ class _Reader:
         """Return the namespace that a key is for; None: the key is not known."""
         for start in ("cidr-", "range-", "allow-share-", "interface-"):
             if key.startswith(start):
-                if re.fullmatch(LABEL, namespace := key.removeprefix(start)):
+                namespace = key.removeprefix(start)
+                if re.fullmatch(LABEL, namespace):
                     return namespace
                 self._problem(
                     key, f'is left out: no namespace can be called "{namespace[:80]}" (1-63 of a-z, 0-9, "-")'
@@ -192,7 +200,7 @@ class _Reader:
         return Pool(key=key, ranges=tuple(merged(ranges)), usable=tuple(merged(usable)), singles=singles_of(ranges))
 
     def _used(self, pools: Mapping[str, Pool]) -> Mapping[str, Pool]:
-        """Return the pools that a namespace has, and warn of the rest."""
+        """Return the pools that take effect, and warn of those that another key of the same namespace overrides."""
         used: dict[str, Pool] = {}
         for key, pool in pools.items():
             first = next(it for it in keys_of(pool.namespace) if it in pools)
@@ -203,19 +211,21 @@ class _Reader:
         return used
 
     def _warn_of_overlaps(self, pools: Mapping[str, Pool]) -> None:
-        """Warn of each pool's first overlap with another one: no address is given twice, but both run out together."""
-        listed = sorted(((found, key) for key, pool in pools.items() for found in pool.ranges), key=_place_of)
+        """Warn once for each pool that overlaps another. No address is allocated twice, but both run out together."""
+        listed = sorted(((found, key) for key, pool in pools.items() for found in pool.ranges), key=_sort_key)
         warned: set[str] = set()
-        reach: tuple[AddressRange, str] | None = None
+        furthest: AddressRange | None = None  # of the ranges so far, the one that ends last
+        furthest_key = ""
         for found, key in listed:
-            if reach is not None and found.first in reach[0] and key != reach[1] and key not in warned:
+            if furthest is not None and found.first in furthest and key != furthest_key and key not in warned:
                 warned.add(key)
-                message = f"has addresses in common with {reach[1]} ({found.first} is one): each is given once only"
+                message = f"has addresses in common with {furthest_key} ({found.first} is one): each is given once only"
                 self._problems.append(self._pool_places[key].problem(message, severity=Severity.WARNING))
-            if reach is None or found.version != reach[0].version or int(found.last) > int(reach[0].last):
-                reach = found, key
+            if furthest is None or found.version != furthest.version or int(found.last) > int(furthest.last):
+                furthest = found
+                furthest_key = key
 
 
-def _place_of(entry: tuple[AddressRange, str]) -> tuple[int, int, int, str]:
+def _sort_key(entry: tuple[AddressRange, str]) -> tuple[int, int, int, str]:
     found, key = entry
     return found.version, int(found.first), int(found.last), key

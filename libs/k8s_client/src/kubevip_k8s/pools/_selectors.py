@@ -1,4 +1,7 @@
-"""Label selectors, as Kubernetes' objects write them."""
+"""Parses and evaluates Kubernetes label selectors (`matchLabels` and `matchExpressions`).
+
+Address pools and their advertisements use selectors to choose Services, namespaces and nodes.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,8 @@ def read_selector(value: object) -> tuple[Requirement, ...]:
         raise ValueError("matchLabels: expected texts; put numbers, true and false in quotes")
     found: list[Requirement] = [(key, "In", (label,)) for key, label in labels_of(labels).items()]
     for it in fields.as_sequence(selector.get("matchExpressions")):
-        if (operator := fields.text(it, "operator")) not in _OPERATORS:
+        operator = fields.text(it, "operator")
+        if operator not in _OPERATORS:
             raise ValueError(f'expected one of the operators {", ".join(_OPERATORS)}, got "{operator[:40]}"')
         found.append((fields.text(it, "key"), operator, tuple(fields.texts(it, "values"))))
     return tuple(found)

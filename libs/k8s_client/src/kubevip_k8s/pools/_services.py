@@ -1,4 +1,8 @@
-"""Reads the addresses that a Service asks for (annotations) and that it has (status, which users cannot write)."""
+"""Reads from a Kubernetes Service the addresses that it asks for, and the addresses that it has been given.
+
+Users ask in annotations or in the spec. kubevip's components answer in conditions of the Service's status, which users
+cannot write. The cloud provider is the component that allocates addresses from pools.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +18,8 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_k8s._api import JsonObject
 
-#: The type of the condition. While it is "True" its message is the addresses, separated by commas; else it says why the
-#: Service has none.
+#: The condition that the cloud provider writes. While it is "True", its message lists the addresses, separated by
+#: commas. Otherwise the message says why the Service has no address.
 ALLOCATED = "kubevip.io/Allocated"
 #: A node adds this condition when another machine answers for allocated addresses, which its message lists. The cloud
 #: provider then gives the Service others, and removes the condition.
@@ -23,10 +27,10 @@ IN_USE = "kubevip.io/AddressInUse"
 #: The cloud provider adds this condition for allocated addresses that are nodes' own, which its message lists. No
 #: node assigns, announces or filters them.
 OF_NODES = "kubevip.io/NodeAddress"
-#: The agent `dhcp` writes this condition. While it is "True" its message is the lease as JSON; else it says why there
-#: is none.
+#: kubevip's DHCP client writes this condition. While it is "True" its message is the lease as JSON; else it says why
+#: there is none.
 LEASED = "kubevip.io/Leased"
-#: kubevip's own prefix, MetalLB's, and MetalLB's older one. The first annotation that is set counts.
+#: kubevip's own prefix, MetalLB's, and MetalLB's older one. The first annotation that is set applies.
 PREFIXES = ("kubevip.io/", "metallb.io/", "metallb.universe.tf/")
 ASKED_ADDRESSES = "loadBalancerIPs"
 ASKED_POOL = "address-pool"
@@ -41,8 +45,11 @@ BY_DHCP = "0.0.0.0"
 def find_annotation(service: JsonObject, name: str) -> tuple[str, str]:
     """Return the full name and the value of an annotation under any of the prefixes; the value is "" without one."""
     annotations = fields.inner(service, "metadata", "annotations")
-    found = ((prefix + name, fields.as_text(annotations.get(prefix + name)).strip()) for prefix in PREFIXES)
-    return next((it for it in found if it[1]), ("", ""))
+    for prefix in PREFIXES:
+        value = fields.as_text(annotations.get(prefix + name)).strip()
+        if value:
+            return prefix + name, value
+    return "", ""
 
 
 def is_for_class(service: JsonObject, load_balancer_class: str, *, only_class: bool) -> bool:
@@ -56,14 +63,23 @@ def is_for_class(service: JsonObject, load_balancer_class: str, *, only_class: b
 
 def find_request(service: JsonObject) -> tuple[tuple[str, ...], str]:
     """Return the path and the text of the field that names a Service's addresses; the text is "" if none does."""
-    annotations = ("kube-vip.io/loadbalancerIPs", find_annotation(service, ASKED_ADDRESSES)[0])
-    paths = (*(("metadata", "annotations", name) for name in annotations), ("spec", "loadBalancerIP"))
-    return next(((path, text) for path in paths if (text := fields.text(service, *path).strip())), ((), ""))
+    annotation, _ = find_annotation(service, ASKED_ADDRESSES)
+    paths = (
+        ("metadata", "annotations", "kube-vip.io/loadbalancerIPs"),
+        ("metadata", "annotations", annotation),
+        ("spec", "loadBalancerIP"),
+    )
+    for path in paths:
+        text = fields.text(service, *path).strip()
+        if text:
+            return path, text
+    return (), ""
 
 
 def asks_for_dhcp(service: JsonObject) -> bool:
     """Return whether a Service asks for an address from a DHCP server."""
-    return BY_DHCP in map(str.strip, find_request(service)[1].split(","))
+    _, requested = find_request(service)
+    return BY_DHCP in map(str.strip, requested.split(","))
 
 
 def condition_of(service: JsonObject, kind: str) -> JsonObject:

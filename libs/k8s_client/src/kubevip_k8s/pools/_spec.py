@@ -1,4 +1,9 @@
-"""Reads the fields of a specification by their types, and keeps the last valid value of each object."""
+"""Helps to read the definitions of address pools and BGP peers, which users write in YAML.
+
+`Spec` returns the fields of one definition with their types checked, and finds the keys that nothing has read. A wrong
+field raises `InvalidField`, whose `Problem` names the object and the field. `LastValid` catches that error, and keeps
+using the object's previous version.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,8 @@ class LastValid:
     """Remembers the last valid value of each object, so that an invalid edit does not remove a working object."""
 
     def __init__(self) -> None:
-        self._before: dict[tuple[str, str], Any] = {}  # Any: each kind has its own type
+        #: The values of the previous round, by kind and name (Any: each kind has its own type).
+        self._before: dict[tuple[str, str], Any] = {}
         self._now: dict[tuple[str, str], Any] = {}
 
     def begin(self) -> None:
@@ -53,7 +59,7 @@ class LastValid:
 
 
 class Spec:
-    """The mapping `value`, which stands at `path` of an object. Lesser problems are appended to `problems`.
+    """Reads typed fields from the mapping `value`, which is at `path` in an object. Warnings go to `problems`.
 
     Each reader raises `InvalidField` for a value of another type.
     """
@@ -63,8 +69,8 @@ class Spec:
         self._places = places
         self._path = path
         self._problems = problems
-        self._read: set[str] = set()
-        self._inner: list[Spec] = []
+        self._read: set[str] = set()  # the keys that were asked for
+        self._inner: list[Spec] = []  # the readers of nested mappings
         if value is not None and fields.as_mapping(value) is not value:
             raise InvalidField(places.problem("expected a mapping", *path))
 
@@ -86,7 +92,8 @@ class Spec:
     def refuse_unread(self) -> None:
         """Raise `InvalidField` for a field that was not read."""
         for spec in (self, *self._inner):
-            if unknown := sorted(spec._values.keys() - spec._read):
+            unknown = sorted(spec._values.keys() - spec._read)
+            if unknown:
                 raise spec.refuse(unknown[0][:80], f"unknown key (known: {', '.join(sorted(spec._read))})")
 
     def _get(self, name: str, default: T, expected: str) -> T:

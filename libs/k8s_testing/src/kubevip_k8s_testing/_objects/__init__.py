@@ -1,1 +1,1 @@
-"""The server's handling of objects: defaults, rules, changes, versions."""
+"""How the fake Kubernetes API server handles objects: defaults, validation, RBAC, patches and storage."""

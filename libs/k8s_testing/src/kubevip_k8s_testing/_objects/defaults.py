@@ -1,4 +1,7 @@
-"""Fills in the defaults of the server."""
+"""Fills in the default fields of an object in the fake Kubernetes API server, as the real server would.
+
+Only the kinds whose defaults matter to kubevip's tests are covered. A Service also gets a cluster IP and node ports.
+"""
 
 from __future__ import annotations
 

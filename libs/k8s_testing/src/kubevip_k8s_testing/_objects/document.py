@@ -1,4 +1,4 @@
-"""JSON objects, and how to look into them without trusting their shape."""
+"""Helpers with which the fake Kubernetes API server reads JSON objects that may have any shape."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds that the fake cluster serves, and the differences between them."""
+"""The kinds of objects that the fake Kubernetes API server serves, and how the real server treats each kind."""
 
 from __future__ import annotations
 
@@ -37,8 +37,9 @@ CLUSTER_ROLE_BINDINGS = Resource(
 class Kind:
     """How the server treats one resource.
 
+    :param short: the short names for kubectl, such as "svc".
     :param has_status: the resource has a `/status` subresource, and a write of the object does not change the status.
-    :param is_born_with_status: creating the object does set the status.
+    :param is_created_with_status: creating the object does set the status.
     :param is_made_by_put: a PUT creates a missing object.
     :param needs_version: a PUT without a resourceVersion is refused.
     :param counts_generations: `metadata.generation` increases when the spec changes.
@@ -47,7 +48,7 @@ class Kind:
     resource: Resource
     short: tuple[str, ...] = ()
     has_status: bool = False
-    is_born_with_status: bool = False
+    is_created_with_status: bool = False
     is_made_by_put: bool = False
     needs_version: bool = False
     counts_generations: bool = False
@@ -63,7 +64,7 @@ KINDS = {
         Kind(resource=EVENTS, short=("ev",), is_made_by_put=True),
         Kind(resource=LEASES, is_made_by_put=True, needs_version=True),
         Kind(resource=NAMESPACES, short=("ns",), has_status=True),
-        Kind(resource=NODES, short=("no",), has_status=True, is_born_with_status=True),
+        Kind(resource=NODES, short=("no",), has_status=True, is_created_with_status=True),
         Kind(resource=PODS, short=("po",), has_status=True, counts_generations=True),
         Kind(resource=SECRETS),
         Kind(resource=SERVICES, short=("svc",), has_status=True, is_made_by_put=True),

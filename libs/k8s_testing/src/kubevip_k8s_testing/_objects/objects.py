@@ -1,4 +1,9 @@
-"""Creating, replacing, patching and deleting: the server's work on an object before it stores it."""
+"""Creates, replaces, patches and deletes objects in the fake Kubernetes API server, which tests use.
+
+`FakeCluster` authorizes a request and then calls `Objects`. The `Target` is the kind, namespace, name and subresource
+(`part`) in the request's path. Each method checks and completes the object as the real server does, and then writes it
+to the `Store`. An error is raised as a `Refusal`, with the real server's status code and wording.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,8 @@ if TYPE_CHECKING:
     from kubevip_k8s_testing._objects.kinds import Kind
     from kubevip_k8s_testing._objects.requests import Request, Target
 
-_KEPT = (
+#: The metadata fields that an update cannot change.
+_SERVER_METADATA = (
     "uid",
     "creationTimestamp",
     "name",
@@ -37,7 +43,7 @@ _KEPT = (
 
 
 def record_owners(document: Document, old: Document | None, manager: str) -> None:
-    """Give the annotations that differ from `old` to `manager`; "": to no recorded manager."""
+    """Update `managedFields` for the annotations: `manager` owns those that differ from `old`. "" means no owner."""
     metadata = metadata_of(document)
     before = mapping((old or {}).get("metadata"))
     if not (manager or before.get("managedFields")):
@@ -51,7 +57,8 @@ def record_owners(document: Document, old: Document | None, manager: str) -> Non
     }
     owned: dict[str, Document] = {}
     for name, value in now.items():
-        if owner := owners.get(name, "") if then.get(name) == value else manager:
+        owner = owners.get(name, "") if then.get(name) == value else manager
+        if owner:
             owned.setdefault(owner, {})[f"f:{name}"] = {}
     metadata.pop("managedFields", None)
     if owned:
@@ -74,7 +81,7 @@ def _not_found(resource: Resource, name: str) -> Refusal:
     return Refusal(404, "NotFound", text, details=_details(resource, name))
 
 
-def _stale(resource: Resource, name: str) -> Refusal:
+def _conflict(resource: Resource, name: str) -> Refusal:
     return Refusal(
         409,
         "Conflict",
@@ -91,7 +98,7 @@ class Objects:
         self._store = store
         self._now = now
         self.on_change = on_change
-        self._allotted = 0
+        self._serial = 0  # a counter from which Services get their cluster IPs and node ports
 
     def write(self, key: Key, document: Document | None) -> None:
         """Store or delete an object, and notify the watches."""
@@ -114,7 +121,7 @@ class Objects:
 
         :raises Refusal: 404.
         """
-        return copy.deepcopy(self._there(target))
+        return copy.deepcopy(self._get_existing(target))
 
     def create(self, target: Target, request: Request) -> Document:
         """Store a new object.
@@ -133,7 +140,7 @@ class Objects:
             if self._store.get(Key(resource=NAMESPACES, name=target.namespace)) is None:
                 raise _not_found(NAMESPACES, target.namespace)
         key = Key(resource=resource, namespace=target.namespace, name=metadata.get("name") or "")
-        if target.kind.has_status and not target.kind.is_born_with_status:
+        if target.kind.has_status and not target.kind.is_created_with_status:
             document.pop("status", None)
         check(resource, document, None)
         if self._store.get(key) is not None:
@@ -150,7 +157,8 @@ class Objects:
         :raises Refusal: 400, 404, 409 (Conflict), 422.
         """
         document = self._decoded(target, request.body)
-        if (name := metadata_of(document).get("name")) != target.name:
+        name = metadata_of(document).get("name")
+        if name != target.name:
             raise bad_request(
                 f"the name of the object ({name or ''}) does not match the name on the URL ({target.name})"
             )
@@ -191,7 +199,7 @@ class Objects:
 
         :raises Refusal: 404, or 409 when a precondition does not hold.
         """
-        old = self._there(target)
+        old = self._get_existing(target)
         key = _key(target)
         wanted = mapping(mapping(request.body).get("preconditions"))
         for name in ("uid", "resourceVersion"):
@@ -221,8 +229,9 @@ class Objects:
 
     # Private methods
 
-    def _there(self, target: Target) -> Document:
-        if (document := self._store.get(_key(target))) is None:
+    def _get_existing(self, target: Target) -> Document:
+        document = self._store.get(_key(target))
+        if document is None:
             raise _not_found(target.kind.resource, target.name)
         return document
 
@@ -230,14 +239,15 @@ class Objects:
         return self._now().strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def _decoded(self, target: Target, body: object) -> Document:
-        """Return a body as an object of the right kind and place."""
+        """Return a copy of a request's body, after checking that its kind and namespace match the path."""
         resource = target.kind.resource
         if not isinstance(body, dict):
             raise bad_request("the object provided is unrecognized (must be of type object)")
         document = copy.deepcopy(mapping(cast("object", body)))
-        said = (document.get("apiVersion", resource.api_version), document.get("kind", resource.kind))
-        if said != (resource.api_version, resource.kind):
-            raise bad_request(f"{said[1]} in version {said[0]} cannot be handled as a {resource.kind}")
+        api_version = document.get("apiVersion", resource.api_version)
+        kind = document.get("kind", resource.kind)
+        if (api_version, kind) != (resource.api_version, resource.kind):
+            raise bad_request(f"{kind} in version {api_version} cannot be handled as a {resource.kind}")
         document |= {"apiVersion": resource.api_version, "kind": resource.kind}
         namespace = metadata_of(document).get("namespace")
         if target.namespace and namespace and namespace != target.namespace:
@@ -250,7 +260,7 @@ class Objects:
         resource = target.kind.resource
         version = metadata_of(document).get("resourceVersion")
         if version and version != old["metadata"]["resourceVersion"]:
-            raise _stale(resource, target.name)
+            raise _conflict(resource, target.name)
         if not version and kind.needs_version:
             raise Refusal(
                 422,
@@ -260,14 +270,14 @@ class Objects:
                 details=_details(resource, target.name),
             )
         if kind.has_status:  # a write of the object keeps the status, and the reverse
-            halves = _without_metadata(old) if target.part == "status" else {"status": old.get("status")}
-            document |= copy.deepcopy(halves)
+            unchanged = _without_metadata(old) if target.part == "status" else {"status": old.get("status")}
+            document |= copy.deepcopy(unchanged)
             if document.get("status") is None:
                 document.pop("status", None)
         check(resource, document, old)
         self._set_server_fields(kind, document, old)
         record_owners(document, old, request.query.get("fieldManager", ""))
-        if _same(document, old):  # a write that changes nothing has no version
+        if _same(document, old):  # a write that changes nothing gets no new resourceVersion
             return copy.deepcopy(old)
         if not request.query.get("dryRun"):
             if "deletionTimestamp" in document["metadata"] and not document["metadata"].get("finalizers"):
@@ -286,15 +296,15 @@ class Objects:
             if kind.counts_generations:
                 metadata["generation"] = 1
         else:
-            metadata.update({name: old["metadata"][name] for name in _KEPT if name in old["metadata"]})
+            metadata.update({name: old["metadata"][name] for name in _SERVER_METADATA if name in old["metadata"]})
             if kind.counts_generations and _without_metadata(document) != _without_metadata(old):
                 metadata["generation"] = old["metadata"].get("generation", 1) + 1
             if resource.kind == "Service":  # assigned once
                 for name in ("clusterIP", "clusterIPs"):
                     if name in old.get("spec", {}):
                         document.setdefault("spec", {}).setdefault(name, old["spec"][name])
-        self._allotted += 1
-        complete(resource, document, self._allotted)
+        self._serial += 1
+        complete(resource, document, self._serial)
 
 
 def _without_metadata(document: Document) -> Document:

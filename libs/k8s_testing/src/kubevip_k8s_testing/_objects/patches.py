@@ -1,4 +1,4 @@
-"""The four ways to change a part of an object: merge patch, JSON Patch, strategic merge, apply.
+"""Applies PATCH requests in the fake Kubernetes API server: merge patch, JSON Patch, strategic merge, and apply.
 
 Apply is a strategic merge here: field managers, their conflicts and the removal of fields that a manager no longer
 names are not modelled.
@@ -29,6 +29,7 @@ _KEYS = {
     "ownerReferences": "uid",
 }
 _CONTAINER_PORTS = "containerPort"
+#: The lists of plain values that strategic merge treats as sets.
 _SETS = ("finalizers", "podCIDRs")
 
 
@@ -48,7 +49,7 @@ def patched(content_type: str, document: Document, patch: object) -> Document:
     if content_type == MERGE_PATCH:
         return cast("Document", merged(document, changes))
     if content_type in (STRATEGIC_MERGE_PATCH, APPLY_PATCH):
-        return _strategically(document, changes)
+        return _strategic_merge(document, changes)
     raise Refusal(
         415,
         "UnsupportedMediaType",
@@ -71,7 +72,7 @@ def merged(target: object, patch: object) -> object:
 
 
 def _steps(pointer: object) -> list[str]:
-    """RFC 6901 3: "~1" is "/", "~0" is "~", in this order."""
+    """Split a JSON Pointer into its keys. RFC 6901 3: "~1" is "/" and "~0" is "~", decoded in this order."""
     if not isinstance(pointer, str) or (pointer and not pointer.startswith("/")):
         raise unprocessable()
     return [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
@@ -152,7 +153,7 @@ def _key_of(name: str, both: list[Any]) -> str | None:
     return _KEYS.get(name)
 
 
-def _strategically(target: Document, patch: Document) -> Document:
+def _strategic_merge(target: Document, patch: Document) -> Document:
     """Merge with kubectl's directives $patch and $deleteFromPrimitiveList; the others only order, and are ignored."""
     if patch.get("$patch") == "replace":
         return {name: value for name, value in patch.items() if name != "$patch"}
@@ -166,7 +167,7 @@ def _strategically(target: Document, patch: Document) -> Document:
             target.pop(name, None)
         elif isinstance(value, dict):
             inner = target.get(name)
-            target[name] = _strategically(inner if isinstance(inner, dict) else {}, cast("Document", value))  # pyright: ignore[reportUnknownArgumentType]
+            target[name] = _strategic_merge(inner if isinstance(inner, dict) else {}, cast("Document", value))  # pyright: ignore[reportUnknownArgumentType]
         elif isinstance(value, list):
             target[name] = _list_merged(name, target.get(name) or [], items(cast("object", value)))
         else:
@@ -177,17 +178,18 @@ def _strategically(target: Document, patch: Document) -> Document:
 def _list_merged(name: str, present: list[Any], changes: list[Any]) -> list[Any]:
     if name in _SETS:
         return present + [item for item in changes if item not in present]
-    if (key := _key_of(name, [*present, *changes])) is None:
+    key = _key_of(name, [*present, *changes])
+    if key is None:
         return changes
     if any(change.get("$patch") == "replace" for change in changes):
         return [change for change in changes if "$patch" not in change]
     result = list(present)
     for change in changes:
-        place = next((n for n, item in enumerate(result) if item.get(key) == change.get(key)), None)
+        position = next((n for n, item in enumerate(result) if item.get(key) == change.get(key)), None)
         if change.get("$patch") == "delete":
             result = [item for item in result if item.get(key) != change.get(key)]
-        elif place is None:
+        elif position is None:
             result.append(change)
         else:
-            result[place] = _strategically(result[place], change)
+            result[position] = _strategic_merge(result[position], change)
     return result

@@ -1,4 +1,8 @@
-"""Evaluates roles and bindings as the server's RBAC authorizer does. Aggregation is not modelled."""
+"""Decides in the fake Kubernetes API server whether a user may send a request.
+
+It evaluates the stored roles and bindings as the real RBAC authorizer does, so that tests notice a permission that
+kubevip's manifests lack. Aggregated roles are not modelled.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +58,7 @@ class Attempt:
 
 
 def _applies(subject: Document, user: User, namespace: str) -> bool:
+    """Return whether a subject of a binding in `namespace` means `user`."""
     match subject.get("kind"):
         case "User":
             return subject.get("name") == user.name
@@ -67,6 +72,7 @@ def _applies(subject: Document, user: User, namespace: str) -> bool:
 
 
 def _rules(store: Store, user: User, namespace: str) -> Iterator[Document]:
+    """Yield the rules of all roles that are bound to `user`, cluster-wide or in `namespace`."""
     for key in store.all_keys():
         if key.resource == CLUSTER_ROLE_BINDINGS or (
             key.resource == ROLE_BINDINGS and namespace == key.namespace != ""
@@ -98,7 +104,7 @@ def _permits(rule: Document, attempt: Attempt) -> bool:
 
 
 def is_permitted(store: Store, user: User, attempt: Attempt) -> bool:
-    """Return whether a user has the right for an attempt."""
+    """Return whether `user` has permission for `attempt`."""
     if MASTERS in user.groups:
         return True
     if attempt.path:
@@ -112,7 +118,7 @@ def is_permitted(store: Store, user: User, attempt: Attempt) -> bool:
 
 
 def forbidden(user: User, attempt: Attempt) -> Refusal:
-    """Return the refusal: it names the user, the verb and the object, and not the right that would have sufficed."""
+    """Return the refusal: it names the user, the verb and the object, in the real server's words."""
     if attempt.path:
         return Refusal(403, "Forbidden", f'forbidden: User "{user.name}" cannot {attempt.verb} path "{attempt.path}"')
     plural = attempt.resource.partition("/")[0]

@@ -1,4 +1,4 @@
-"""Requests to the fake cluster, and its answers."""
+"""The requests and responses of the fake Kubernetes API server, and the parser of their URL paths."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from kubevip_k8s_testing._objects.status import Refusal
 if TYPE_CHECKING:
     from kubevip_k8s_testing._objects.document import Document
 
+#: /api/v1 or /apis/GROUP/VERSION, an optional /namespaces/NAME, then /PLURAL[/NAME[/SUBRESOURCE]]. The lookaheads keep
+#: the paths of a Namespace object itself from being read as that optional prefix.
 _PATH = re.compile(
     r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+)/(?P<version>[^/]+))"
     r"(?:/namespaces/(?P<namespace>[^/]+)(?=/[^/]+(?:/[^/]+){0,2}$)(?!/(?:status|finalize)$))?"
     r"/(?P<plural>[^/]+)(?:/(?P<name>[^/]+)(?:/(?P<part>[^/]+))?)?"
 )
-_BY_PLACE = {(kind.resource.group, kind.resource.version, kind.resource.plural): kind for kind in KINDS.values()}
+_KINDS_BY_PATH = {(kind.resource.group, kind.resource.version, kind.resource.plural): kind for kind in KINDS.values()}
 _TRUE = ("true", "True", "1")
 
 
@@ -48,7 +50,7 @@ class Request:
 
 @frozen(kw_only=True)
 class Answer:
-    """One answer."""
+    """The HTTP status and the body of a response."""
 
     status: int = 200
     body: Document | str
@@ -56,7 +58,7 @@ class Answer:
 
 @frozen(kw_only=True)
 class Target:
-    """The part of the API that a path names."""
+    """What a URL path names. `name` is "" for a collection, and `part` is a subresource such as "status", or ""."""
 
     kind: Kind
     namespace: str
@@ -70,7 +72,7 @@ def target_of(path: str) -> Target:
     :raises Refusal: 404: no resource that is served.
     """
     found = _PATH.fullmatch(path)
-    kind = found and _BY_PLACE.get((found["group"] or "", found["core"] or found["version"], found["plural"]))
+    kind = found and _KINDS_BY_PATH.get((found["group"] or "", found["core"] or found["version"], found["plural"]))
     if not found or not kind:
         raise Refusal(404, "NotFound", "the server could not find the requested resource")
     namespace, name, part = (unquote(found[group] or "") for group in ("namespace", "name", "part"))

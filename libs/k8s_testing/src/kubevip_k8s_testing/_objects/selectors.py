@@ -1,4 +1,7 @@
-"""Label and field selectors, as queries spell them."""
+"""Parses the `labelSelector` and `fieldSelector` of a list or watch in the fake Kubernetes API server.
+
+Each requirement becomes a test: the name of a label or field, and a predicate for its value.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _COMMA = re.compile(r",(?![^()]*\))")  # not those within "in (a, b)"
 _NAME = r"[A-Za-z0-9][A-Za-z0-9._/-]*"
 _SET = re.compile(rf"({_NAME})\s+(in|notin)\s*\(([^()]*)\)")
 _EQUAL = re.compile(rf"({_NAME})\s*(==|=|!=)\s*([A-Za-z0-9._/-]*)")
-_THERE = re.compile(rf"(!?)\s*({_NAME})")
+_EXISTS = re.compile(rf"(!?)\s*({_NAME})")
 
 #: The selectable fields besides metadata.name and metadata.namespace.
 _FIELDS = {
@@ -47,27 +50,38 @@ _Test = tuple[str, "Callable[[str | None], bool]"]
 
 
 def _label_test(text: str) -> _Test:
-    if found := _SET.fullmatch(text):
-        values = {value.strip() for value in found[3].split(",")}
-        return found[1], (values.__contains__ if found[2] == "in" else lambda label: label not in values)
-    if found := _EQUAL.fullmatch(text):
-        wanted = found[3]
-        return found[1], ((lambda label: label != wanted) if found[2] == "!=" else lambda value: value == wanted)
-    if found := _THERE.fullmatch(text):
-        return found[2], ((lambda label: label is None) if found[1] else (lambda label: label is not None))
+    found = _SET.fullmatch(text)
+    if found:
+        name, operator, listed = found.groups()
+        values = {value.strip() for value in listed.split(",")}
+        is_in = operator == "in"
+        return name, lambda label: (label in values) == is_in
+    found = _EQUAL.fullmatch(text)
+    if found:
+        return _equality_test(*found.groups())
+    found = _EXISTS.fullmatch(text)
+    if found:
+        negation, name = found.groups()
+        return name, lambda label: (label is None) == bool(negation)
     raise bad_request(f'unable to parse requirement: found "{text}"')
 
 
+def _equality_test(name: str, operator: str, wanted: str) -> _Test:
+    is_equal = operator != "!="
+    return name, lambda value: (value == wanted) == is_equal
+
+
 def _field_test(text: str, resource: Resource) -> _Test:
-    if not (found := _EQUAL.fullmatch(text)):
+    found = _EQUAL.fullmatch(text)
+    if not found:
         raise bad_request(f'invalid selector: "{text}"; can\'t understand it')
-    if found[1] not in ("metadata.name", "metadata.namespace", *_FIELDS.get(resource.plural, ())):
+    name, operator, wanted = found.groups()
+    if name not in ("metadata.name", "metadata.namespace", *_FIELDS.get(resource.plural, ())):
         raise bad_request(
             f'Unable to find "{resource.group}/{resource.version}, Resource={resource.plural}" that match '
-            f'field selector "{text}": field label not supported: {found[1]} ({full_name(resource)})'
+            f'field selector "{text}": field label not supported: {name} ({full_name(resource)})'
         )
-    wanted = found[3]
-    return found[1], ((lambda value: value != wanted) if found[2] == "!=" else lambda value: value == wanted)
+    return _equality_test(name, operator, wanted)
 
 
 def _field(document: Document, path: str) -> str:

@@ -1,4 +1,4 @@
-"""A refusal, as the API server words it: a Status object with the HTTP status that goes with it."""
+"""The errors of the fake Kubernetes API server. Each becomes a Status object, worded as by the real server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Stores the objects of the fake cluster with their versions and their history, as etcd does for a real cluster."""
+"""Stores the objects of the fake Kubernetes API server with their versions and history, as etcd does for a real one.
+
+The history is a log of all writes. A watch replays the log from its version, and a later page of a list undoes the log
+to see the objects as they were at the first page. `compact` drops the log.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,7 @@ class Store:
 
     def __init__(self) -> None:
         self.version = _FIRST_VERSION
-        self.compacted = _FIRST_VERSION
+        self.compacted = _FIRST_VERSION  # the oldest version that lists and watches can still use
         self._objects: dict[Key, Document] = {}
         self._log: list[Change] = []
 
@@ -130,6 +134,7 @@ class Store:
         return [change for change in self._log if change.version > version]
 
     def _at(self, version: int) -> dict[Key, Document]:
+        """Return all objects as they were at `version`, by undoing the later changes."""
         objects = dict(self._objects)
         for change in reversed(self._log):
             if change.version <= version:

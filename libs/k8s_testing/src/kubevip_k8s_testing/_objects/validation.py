@@ -1,4 +1,8 @@
-"""Refuses wrong objects as the server does. Checks only what this project could get wrong; keeps unknown fields."""
+"""Validates objects in the fake Kubernetes API server, with the real server's status codes and messages.
+
+It checks only what kubevip could get wrong, and accepts unknown fields. `check_shape` covers the errors that the real
+server finds while it decodes JSON (400), and `check` covers the rules for each kind (422).
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ _DATA_KEY = re.compile(r"[-._a-zA-Z0-9]{1,253}")
 #: RFC 3339 with exactly six digits: the only form that k8s.io/apimachinery's MicroTime reads.
 _MICRO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
 _MICRO_TIME_LAYOUT = "2006-01-02T15:04:05.000000Z07:00"
-_LARGEST_CONFIG_MAP = 1 << 20
+_MAX_CONFIG_MAP_BYTES = 1 << 20
 _INT32 = 1 << 31
 
 _Problem = tuple[str, str]  # the field, and the message
@@ -100,8 +104,8 @@ def _config_map(document: Document, old: Document | None) -> Iterator[_Problem]:
     for key in data:
         if not _DATA_KEY.fullmatch(key):
             yield f"data[{key}]", f'Invalid value: "{key}": a valid config key must consist of [-._a-zA-Z0-9]'
-    if sum(len(value.encode()) for value in data.values()) > _LARGEST_CONFIG_MAP:
-        yield "data", f"Too long: may not be more than {_LARGEST_CONFIG_MAP} bytes"
+    if sum(len(value.encode()) for value in data.values()) > _MAX_CONFIG_MAP_BYTES:
+        yield "data", f"Too long: may not be more than {_MAX_CONFIG_MAP_BYTES} bytes"
 
 
 def _port(where: str, port: object) -> Iterator[_Problem]:
@@ -124,16 +128,18 @@ def _service(document: Document, old: Document | None) -> Iterator[_Problem]:
         yield from _port(f"spec.ports[{n}].port", port.get("port"))
         if len(ports) > 1 and not port.get("name"):
             yield f"spec.ports[{n}].name", "Required value"
-        if (place := (port.get("protocol", "TCP"), port.get("port"))) in seen:
+        port_key = (port.get("protocol", "TCP"), port.get("port"))
+        if port_key in seen:
             yield f"spec.ports[{n}]", f"Duplicate value: {port}"
-        seen.add(place)
+        seen.add(port_key)
     before = mapping((old or {}).get("spec"))
     has_class = before.get("type") == kind == "LoadBalancer"
     if has_class and spec.get("loadBalancerClass") != before.get("loadBalancerClass"):
         yield "spec.loadBalancerClass", "Invalid value: may not change once set"
     for n, ingress in enumerate(items(at(document, "status", "loadBalancer", "ingress"))):
         where = f"status.loadBalancer.ingress[{n}]"
-        if (address := ingress.get("ip")) is not None and not _is_address(address):
+        address = ingress.get("ip")
+        if address is not None and not _is_address(address):
             yield f"{where}.ip", f'Invalid value: "{address}": must be a valid IP address'
         if ingress.get("ipMode") is not None and address is None:
             yield f"{where}.ipMode", "Forbidden: may not be specified when `ip` is not set"

@@ -1,1 +1,1 @@
-"""How the server answers: discovery, watches, faults, and access to it."""
+"""How clients reach the fake Kubernetes API server: discovery, watches, injected faults, and credentials."""

@@ -1,4 +1,4 @@
-"""The credentials of a test server: a certificate authority, the certificates that it signs, and a kubeconfig."""
+"""Makes the credentials of a Kubernetes API server for tests: a CA, server certificates, and a kubeconfig."""
 
 from __future__ import annotations
 

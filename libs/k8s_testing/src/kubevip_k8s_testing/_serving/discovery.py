@@ -1,4 +1,7 @@
-"""Answers the first requests of a client: health, version, and the list of resources."""
+"""Answers the discovery requests to the fake Kubernetes API server: health, version, resources and OpenAPI.
+
+kubevip itself needs few of them, but kubectl sends them before any other request.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +36,10 @@ def discovered(request: Request) -> Answer | None:
         groups = sorted({kind.resource.group for kind in KINDS.values()} - {""})
         return Answer(body={"kind": "APIGroupList", "apiVersion": "v1", "groups": [_group(name) for name in groups]})
     if path == "/openapi/v3":
-        places = {_place(kind.resource.api_version) for kind in KINDS.values()}
-        return Answer(body={"paths": {place: {"serverRelativeURL": f"/openapi/v3/{place}"} for place in places}})
+        api_paths = {_api_path(kind.resource.api_version) for kind in KINDS.values()}
+        return Answer(
+            body={"paths": {api_path: {"serverRelativeURL": f"/openapi/v3/{api_path}"} for api_path in api_paths}}
+        )
     if path.startswith("/openapi/v3/"):
         return _schema(path.removeprefix("/openapi/v3/"))
     version = path.removeprefix("/apis/").removeprefix("/api/")
@@ -45,13 +50,13 @@ def discovered(request: Request) -> Answer | None:
     return Answer(body={"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources})
 
 
-def _place(version: str) -> str:
+def _api_path(version: str) -> str:
     return f"apis/{version}" if "/" in version else f"api/{version}"
 
 
-def _schema(place: str) -> Answer:
+def _schema(api_path: str) -> Answer:
     """Return an empty schema whose PATCH takes `fieldValidation`, without which `kubectl apply` asks for more."""
-    kinds = [kind.resource for kind in KINDS.values() if _place(kind.resource.api_version) == place]
+    kinds = [kind.resource for kind in KINDS.values() if _api_path(kind.resource.api_version) == api_path]
     parameters = [{"name": name, "in": "query"} for name in ("dryRun", "fieldManager", "fieldValidation", "force")]
     paths = {
         resource.path("{namespace}", "{name}").replace("%7B", "{").replace("%7D", "}"): {

@@ -1,4 +1,4 @@
-"""Faults that the server can apply to a request instead of a normal answer."""
+"""The faults that a test can inject into requests to the fake Kubernetes API server, with `FakeCluster.fail`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""An Api straight over a fake cluster: no sockets, so it runs on virtual time."""
+"""A Kubernetes client for tests that calls the fake API server directly.
+
+`MemoryApi` has the same interface as the HTTP client. It uses no sockets, so tests can run it on a virtual clock. The
+HTTP front end of the fake server shares the other helpers here, which apply injected faults and time the events of a
+watch. While a test has frozen the cluster, every request waits.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +125,8 @@ class MemoryApi:
     async def _reach_cluster(self, request: Request) -> None:
         """Return when the cluster is to answer the request; raise the error of a fault."""
         await checkpoint()
-        match fault := await delay_or_drop(self._cluster, self._cluster.fault_of(request), request):
+        fault = await delay_or_drop(self._cluster, self._cluster.fault_of(request), request)
+        match fault:
             case Fail():
                 refusal = Refusal(fault.status, fault.reason, fault.message)
                 raise error_of_status(fault.status, refusal.document, fault.retry_after_seconds)

@@ -1,4 +1,8 @@
-"""A watch: selects the changes that it sends, and ends in time."""
+"""One open watch of the fake Kubernetes API server.
+
+The server passes every write to `Watch.follow`, which queues an event if the watch's selectors match the object. The
+connection takes the events with `pop_events`.
+"""
 
 from __future__ import annotations
 

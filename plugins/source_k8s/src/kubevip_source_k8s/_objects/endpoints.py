@@ -104,7 +104,8 @@ def _merge(one: Endpoint, other: Endpoint) -> Endpoint:
 
 def _ports(listed: Iterable[JsonObject]) -> Iterator[tuple[str, str, int]]:
     for port in listed:
-        if 1 <= (value := number(port, "port")) <= 65535:
+        value = number(port, "port")
+        if 1 <= value <= 65535:
             yield text(port, "name"), text(port, "protocol") or "TCP", value
 
 
