@@ -24,6 +24,8 @@ from report import Row, arguments, publish, row
 
 from kubevip import Port
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Goodbye, Message, Offer, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready
 from kubevip_election_raft._consensus.values.timing import DEFAULT
@@ -47,8 +49,9 @@ class Member:
         self.storage = Storage(cluster.folder / name, cluster="c", member=name)
         saved = self.storage.open()
         own = Endpoint(address=ip_address("127.0.0.1"), port=Port(1))
+        initial = InitialCluster(voters=tuple(MemberRecord(name=voter) for voter in NAMES))
         self.node = Node(
-            process=self.process, members=NAMES, timing=DEFAULT, saved=saved, rng=Random(name), now=cluster.now
+            process=self.process, initial=initial, timing=DEFAULT, saved=saved, rng=Random(name), now=cluster.now
         )
         self.identity = Identity(process=self.process, cluster="c", own=own, software="")
         self.offers = tuple(Offer(group=f"vip{number}") for number in range(cluster.groups))

@@ -25,7 +25,7 @@ from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftS
 from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
 from kubevip_election_raft._membership.quorum_watch import RETRY_SECONDS
 
-from .group import receive
+from .group import initial_cluster, receive
 from .invariants import Invariants
 from .weather import Machine, RecklessNode, Weather, draw_weather
 
@@ -127,7 +127,6 @@ class Cluster:
             saved=machine.disk,
             rng=Random(self.rng.random()),
             now=machine.local(self.now),
-            asks=True,
             has_certificates=self.has_certificates,
             **self._options_of(machine),
         )
@@ -164,7 +163,7 @@ class Cluster:
 
     def _options_of(self, machine: Machine) -> dict[str, Any]:
         """Return the further arguments of a node: its members."""
-        return {"members": tuple(self.machines)}
+        return {"initial": initial_cluster(self.machines, asks=True)}
 
     def offers_of(self, machine: Machine) -> Callable[[Node, float], Ready]:
         offers = tuple(Offer(group=group, fitness=machine.fitness) for group in self.groups if not machine.is_bystander)

@@ -27,6 +27,7 @@ from kubevip_source_k8s._objects.quorum.group import Founding
 from kubevip_source_k8s._objects.quorum.group_file import describe_epoch
 
 from .faults import World
+from .group import initial_cluster
 from .simulator import main
 from .weather import Weather
 
@@ -169,7 +170,8 @@ class InKubernetes(World):
         return ()
 
     def _options_of(self, machine):
-        return {"members": self.pods[machine.name].seeds, "own": MemberRecord(name=machine.name), "max_voters": 5}
+        initial = initial_cluster(self.pods[machine.name].seeds, own=MemberRecord(name=machine.name), asks=True)
+        return {"initial": initial, "max_voters": 5}
 
     def _deliver(self, sender, to, message):
         if self._epoch_of_disk[sender.disk_id] == self.machines[to].disk.hard_state.epoch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
+from typing import Any
 
 from attrs import define, frozen
 
@@ -19,11 +20,17 @@ from kubevip_election_raft._consensus.values.entries import (
     SetGuests,
     SetMembers,
 )
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
 from kubevip_election_raft._wire.codec import Decoder, Frame
 from kubevip_election_raft._wire.older_versions import FirstEnvelope
+
+
+def initial_cluster(names: Iterable[str], **options: Any) -> InitialCluster:
+    """Return an initial cluster whose voters have only names."""
+    return InitialCluster(voters=tuple(MemberRecord(name=name) for name in names), **options)
 
 
 class NoChance(Random):
@@ -90,17 +97,15 @@ class Group:
             self.offer(name, fitness)
 
     def _new_node(self, name: str, incarnation: int, disk: Saved, stands_first: bool = False) -> Node:
+        own = None if name in self.names else MemberRecord(name=name)
         return Node(
             process=Process(name=name, incarnation=incarnation),
-            members=self.names,
+            initial=initial_cluster(self.names, own=own, asks=own is not None, stands_first=stands_first),
             timing=self._timing,
             saved=disk,
             rng=self._rng(name),
             now=self.now,
-            stands_first=stands_first,
             max_voters=self._max_voters,
-            own=None if name in self.names else MemberRecord(name=name),
-            asks=name not in self.names,
         )
 
     def join(self, name: str) -> None:

@@ -24,6 +24,7 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
 from .cluster import LIVENESS_SECONDS
+from .group import initial_cluster
 from .simulator import World, main
 from .weather import HARMS, Machine, Weather, draw_weather
 
@@ -122,8 +123,7 @@ class WithGuests(World):
         is_founder = machine.name in self._founders
         members = self._founders if is_founder else self.machines.keys() - {machine.name}
         return {
-            "members": tuple(sorted(members)),
-            "own": MemberRecord(name=machine.name),
+            "initial": initial_cluster(sorted(members), own=MemberRecord(name=machine.name), asks=True),
             "max_voters": self.weather.max_voters,
         }
 

@@ -15,6 +15,7 @@ import pytest
 from anyio import Event, create_task_group, fail_after, sleep, wait_all_tasks_blocked, wait_readable
 from anyio.lowlevel import checkpoint
 from attrs import evolve
+from tests.plugins.election_raft.group import initial_cluster
 from tests.waiting import until
 
 from kubevip_election_raft._consensus.node import Node
@@ -97,7 +98,7 @@ class Rig:
         self.state: SoftState | None = None
         self.node = Node(
             process=Process(name=name, incarnation=1),
-            members=members,
+            initial=initial_cluster(members),
             timing=Timing(),
             saved=Saved(hard_state=saved or HardState()),
             rng=Random(1),
@@ -305,7 +306,7 @@ async def test_late_loop_reads_before_it_stands() -> None:
     """A loop that did not run for long finds the heartbeat that it missed in the socket, and stays a follower."""
     node = Node(
         process=Process(name="n1", incarnation=1),
-        members=("n1", "n2", "n3"),
+        initial=initial_cluster(("n1", "n2", "n3")),
         timing=Timing(),
         saved=Saved(hard_state=HardState(term=5, promise_seconds=0.18)),
         rng=Random(1),

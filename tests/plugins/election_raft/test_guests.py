@@ -66,7 +66,8 @@ async def test_member_knows_the_marks_of_guests() -> None:
     """Else a member would take a guest's announcements for a stranger's, and probe for 0.8 s before it takes over."""
     group = lead()
     node = group["n1"]
-    election = RaftElection(SimpleNamespace(node=node), clock=Clock(), rng=Random(1), last_terms={}, describe=dict)
+    reporter = SimpleNamespace(advise=str)
+    election = RaftElection(SimpleNamespace(node=node), reporter, clock=Clock(), rng=Random(1), last_terms={})
     election.changed(node.state)
     assert election.marks("g") == ("0",)
     group.join("n4")

@@ -263,11 +263,11 @@ def test_holder_counts_no_promise_of_a_disk_not_agreed_on():
     site.lead("n1")
     Liveness(site).try_each_member()
     node: Node = site["n3"]
-    before = dict(node.leases.holder._answers)
+    before = dict(node.leases.holder._replies.newest)
     now = site.machines["n3"].local(site.now)
     answer = PromiseResponse(round=node.leases.holder.ask(now).round, incarnation=node.process.incarnation)
     node.leases.on_response(evolve(site["n2"].process, disk_id=4711), answer, now)
-    assert node.leases.holder._answers == before
+    assert node.leases.holder._replies.newest == before
 
 
 def test_goodbye_of_a_reinstalled_member_is_believed():

@@ -43,7 +43,7 @@ from kubevip_election_raft._tls.keys import KeysError, load_keys
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_own
-from .group import Group
+from .group import Group, initial_cluster
 from .test_guests import lead
 from .test_transport import NAMES, Peer, port
 
@@ -273,7 +273,7 @@ def test_group_is_over_when_its_only_voter_founds_another(
 def test_founder_that_is_alone_joins_another_group(voters: dict[str, int], is_over: bool) -> None:
     node = Node(
         process=Process(name="n1", incarnation=1, disk_id=7),
-        members=("n1",),
+        initial=initial_cluster(("n1",)),
         timing=DEFAULT,
         saved=Saved(),
         rng=Random(1),

@@ -29,6 +29,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Snapshot,
 )
 from kubevip_election_raft._consensus.values.epoch import members_of
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import (
     AppendEntries,
     AppendResponse,
@@ -69,13 +70,11 @@ def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved:
     """Return a node that stands for a group, at time 0, with a saved state."""
     node = Node(
         process=process(name),
-        members=tuple(record.name for record in records),
+        initial=InitialCluster(voters=records, asks=True),
         timing=DEFAULT,
         saved=saved or Saved(hard_state=HardState(disk_id=DISK_IDS[name])),
         rng=NoChance(),
         now=0.0,
-        seeds=records,
-        asks=True,
     )
     save(node, node.offer((Offer(group="g"),), 0.0), 0.0)
     return node

@@ -381,7 +381,7 @@ def test_holder_forgets_rounds_that_cannot_count_any_more() -> None:
     holder = holder_of_three()
     for number in range(1000):
         holder.ask(number * 0.05)
-    assert len(holder._asked) < 6
+    assert len(holder._replies.asked) < 6
 
 
 @given(

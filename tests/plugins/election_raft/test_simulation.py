@@ -88,11 +88,11 @@ def counts_the_lease_from_receipt(node: Node) -> None:
     answer = node.leases.holder.answer
 
     def from_receipt(voter: str, response: PromiseResponse, now: float) -> None:
-        asked = dict(node.leases.holder._asked)
+        asked = dict(node.leases.holder._replies.asked)
         if response.round in asked:
-            node.leases.holder._asked[response.round] = now, now + node.leases.holder._span
+            node.leases.holder._replies.asked[response.round] = now, now + node.leases.holder._lease_seconds
         answer(voter, response, now)
-        node.leases.holder._asked = asked
+        node.leases.holder._replies.asked = asked
 
     node.leases.holder.answer = from_receipt
 
@@ -101,7 +101,7 @@ def ignores_the_round_of_an_answer(node: Node) -> None:
     answer = node.leases.holder.answer
 
     def newest(voter: str, response: PromiseResponse, now: float) -> None:
-        answer(voter, evolve(response, round=max(node.leases.holder._asked, default=0)), now)
+        answer(voter, evolve(response, round=max(node.leases.holder._replies.asked, default=0)), now)
 
     node.leases.holder.answer = newest
 
@@ -350,7 +350,7 @@ def holds_by_members_that_nobody_agreed_to(node: Node) -> None:
 
     def count_newest(now: float) -> None:
         index = node.raft.log.members()[0]
-        if index != node.leases.holder._members_index:
+        if index != node.leases.holder._replies.members_index:
             node.leases.holder.set_voters(node.members, index, now)
 
     def finish_with_newest(now: float) -> Ready:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -54,9 +54,13 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             refused_count=0,
             warnings=(),
         )
-        return status.describe_members(
-            cast("Any", node), cast("Any", transport), dict.fromkeys((*names, *guests)), 100.0
-        )
+        endpoints = dict.fromkeys((*names, *guests))
+        return {
+            **status.describe_members(node, transport, endpoints, 100.0),
+            **status.describe_waiting(node, transport, endpoints, 100.0),
+            "warnings": status.list_warnings(node, transport, endpoints["n1"], 100.0, finds_itself=False),
+            "unreachable": status.list_unreachable(node, transport, 100.0),
+        }
 
     return describe
 
@@ -68,6 +72,7 @@ def states(described: Any) -> list[str]:
 def test_leader_reports_a_member_silent_for_a_promise(described: Any) -> None:
     said = described("n1", n2=99.9, n3=100 - PROMISE - 0.01)
     assert (said["quorum"], states(said)) == ("2/3", ["leader", "follower", "unreachable"])
+    assert said["unreachable"] == ["n3"]
 
 
 def test_follower_allows_a_follower_three_missed_pings(described: Any) -> None:
@@ -93,6 +98,7 @@ def test_status_shows_guests_apart_from_the_quorum(described: Any) -> None:
     said = described("n1", guests=("n4", "n5", "n6"), n2=99.9, n3=99.9, n4=99.0, n5=90.0)
     assert said["quorum"] == "3/3"
     assert states(said) == ["leader", "follower", "follower", "guest", "unreachable", "guest"]
+    assert said["unreachable"] == ["n5"]
 
 
 def test_status_warns_of_overload_and_of_a_hung_disk(described: Any) -> None:

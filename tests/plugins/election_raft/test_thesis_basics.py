@@ -27,7 +27,7 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
 
-from .group import Group
+from .group import Group, initial_cluster
 from .thesis import P, append, entry, free_group, lead, logs, stand, vote_request, with_log
 
 # 3.3 Terms
@@ -398,7 +398,9 @@ def test_3_8_new_disk_id_is_saved_before_anything_is_sent() -> None:
         process = Process(name="n1", incarnation=1, disk_id=7)
         members = ("n1", "n2", "n3")
         disk = Saved(hard_state=saved)
-        node = Node(process=process, members=members, timing=DEFAULT, saved=disk, rng=Random(1), now=0.0)
+        node = Node(
+            process=process, initial=initial_cluster(members), timing=DEFAULT, saved=disk, rng=Random(1), now=0.0
+        )
         return node.offer((Offer(group="g"),), 0.0)
 
     assert first(before) == Ready(hard_state=evolve(before, disk_id=7))

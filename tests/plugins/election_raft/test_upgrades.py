@@ -51,7 +51,6 @@ class UpgradingWorld(World):
             saved=machine.disk,
             rng=Random(self.rng.random()),
             now=machine.local(self.now),
-            asks=True,
             has_certificates=self.has_certificates,
             **self._options_of(machine),
         )

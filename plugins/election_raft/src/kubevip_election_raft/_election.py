@@ -1,4 +1,9 @@
-"""The election as the core sees it: any number of groups, each held by the member that the cluster has chosen."""
+"""The election as the core sees it: any number of groups, each held by the member that the cluster has chosen.
+
+The core calls `campaign` for each group of virtual IPs that this node could hold. `RaftElection` turns these
+candidacies into offers to the raft leader, and turns the state of the raft node into reports to the core. It also
+serves the operator's requests: to move a group, to change the members, and to upgrade.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +13,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from random import Random
+from typing import Protocol
 
-from anyio import (
-    Event,
-    create_task_group,
-    current_time,
-    get_cancelled_exc_class,
-    move_on_after,
-    sleep,
-    sleep_forever,
-)
+from anyio import create_task_group, current_time, get_cancelled_exc_class, move_on_after, sleep
 from anyio.abc import TaskGroup
 
 from kubevip import Candidacy, Handover, IPAddress, Latencies, Latest
@@ -26,27 +24,20 @@ from kubevip_election_raft._candidates import Candidates, follow_contact
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, OffersResponse, Process
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, OffersResponse, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
-from kubevip_election_raft._consensus.values.sizes import (
-    FAILOVER_SECONDS,
-    FEW_STARTING_GROUPS,
-    GATHER_SECONDS,
-    MANY_GROUPS,
-    MAX_GROUPS,
-    OFFER_SECONDS_PER_GROUP,
-)
+from kubevip_election_raft._consensus.values.sizes import FAILOVER_SECONDS, GATHER_SECONDS, MANY_GROUPS, MAX_GROUPS
 from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft._machine.driver import Driver
+from kubevip_election_raft._offering import Offering
 from kubevip_election_raft._releases import Releases
 from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
 
-LONGEST_NAME = 253
-
+MAX_NAME_LENGTH = 253
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 MOVE_AWAY_ANSWER_SECONDS = 0.3
@@ -59,6 +50,30 @@ VOTE_SECONDS = 3.2
 #: A stopping leader stays and votes until its successor leads, for at most this many promises.
 SUCCESSOR_PROMISES = 2
 
+#: A new member of a later epoch probes the addresses that it takes within this time: the election cannot rule out that
+#: a node which was declared off still answers for them.
+PROBE_SECONDS = 30.0
+
+
+class Reporter(Protocol):
+    """Describes the cluster to the operator. It knows the connections, which the election does not."""
+
+    def describe(self, find_unfenced_seconds: Callable[[], float]) -> Mapping[str, object]:
+        """Return the cluster's fields for `kubevip status`. The argument is `Offering.find_unfenced_seconds`."""
+        ...
+
+    def explain_missing_holder(self) -> str:
+        """Return why this member knows no holder, or "" if nothing prevents one."""
+        ...
+
+    def advise(self) -> str:
+        """Name the remedy if the cluster has no quorum; "" if it has one."""
+        ...
+
+    def list_silent(self) -> Sequence[str]:
+        """Return the other voters that do not respond."""
+        ...
+
 
 class RaftElection:
     """Runs the candidacies of all groups on one raft node. `run` runs as long as the election is open."""
@@ -66,57 +81,44 @@ class RaftElection:
     def __init__(
         self,
         driver: Driver,
+        reporter: Reporter,
         *,
         clock: Clock,
         rng: Random,
         last_terms: dict[str, int],
-        is_witness: bool = False,
-        describe: Callable[[], Mapping[str, object]],
-        explain: Callable[[], str] = lambda: "",
-        advise: Callable[[], str] = str,
-        secret: Callable[[], bytes] = bytes,
-        silent: Callable[[], Sequence[str]] = tuple,
+        secret: bytes = b"",
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: PreviousMember | None = None,
-        probe_seconds: float = 0.0,
     ) -> None:
         """Put the parts together; nothing happens before `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
-        :param is_witness: vote only: this member offers to hold no group. The committed role overrides this.
-        :param describe: returns further fields for `status`.
-        :param explain: says why no holder is known.
-        :param advise: names the remedy if the cluster has no quorum, or returns "".
-        :param secret: the secret by which the keeper knows this member.
-        :param silent: returns the voters that do not answer.
-        :param locate: asks at an address for a member, and returns its name; None where a file lists the members.
+        :param secret: the secret with which the keeper, the parent process, reports that this process has died.
+        :param locate: asks at an address for a member, and returns its name; None if the configuration lists them.
         :param before: the handover from the previous version of kubevip.
-        :param probe_seconds: for this long after the start, announcers probe every address before they claim it.
         """
-        self._silent = silent
-        self._locate = locate
-        self._handover_seconds = 0.0
-        self._secret = secret
-        self._previous = PreviousHoldings(None if before is None else before.member, clock)
+        node = driver.node
         self._driver = driver
-        self._process = driver.node.process
+        self._reporter = reporter
+        self._process = node.process
         self._clock = clock
-        self._describe = describe
-        self._is_witness = is_witness
-        self._explain = explain
+        self._secret = secret
+        self._locate = locate
         self._tasks: TaskGroup | None = None
-        self._explained = -math.inf, ""  # until when an answer of `explain` is used again, and the answer
-        self._marked: object = None
+        self._explanation = ""  # why no holder is known; cached, because thousands of groups may ask at once
+        self._explanation_until = -math.inf
+        self._marked: object = None  # the members for which `_marks` was computed
         self._marks: Sequence[str] = ()
-        self._is_leaving = False
-        self._may_split = True
-        self._offers_changed = Event()
-        self._state = Latest(driver.node.state)
+        self._state = Latest(node.state)
         self._renewals = Latencies()
+
+        self._previous = PreviousHoldings(None if before is None else before.member, clock)
         self._candidates = Candidates(self._process.name, self._state.value, last_terms, clock, self._previous.claim)
-        self._candidates.probe_until = clock.now() + probe_seconds
+        joins_later_epoch = node.epoch > 0 and node.roster.is_new
+        self._candidates.probe_until = clock.now() + (PROBE_SECONDS if joins_later_epoch else 0.0)
+        self._offering = Offering(driver, self._candidates, self._previous)
         self._releases = Releases(driver, self._wait_until_withdrawn)
-        self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng, advise=advise)
+        self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng, advise=reporter.advise)
 
     @property
     def follows_fitness(self) -> bool:
@@ -124,7 +126,7 @@ class RaftElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the random disk ids of all members, this member's first."""
+        """Return the random disk ids of all members, this member's first. Announcements carry the sender's id."""
         state = self._state.value
         if (state.members, state.non_voters) != self._marked:  # asked for each announcement that is sent or heard
             self._marked = state.members, state.non_voters
@@ -137,16 +139,15 @@ class RaftElection:
         """Return why `group` has no holder: too few members respond, or no member requests the group."""
         is_candidate = group in self._candidates.by_group
         is_one_of_many = len(self._candidates.by_group) > MANY_GROUPS or not is_candidate
-        if not is_one_of_many or current_time() >= self._explained[0]:
-            self._explained = current_time() + GATHER_SECONDS, self._explain()
+        if not is_one_of_many or current_time() >= self._explanation_until:
+            self._explanation_until = current_time() + GATHER_SECONDS
+            self._explanation = self._reporter.explain_missing_holder()
         node = self._driver.node
-        if self._explained[1] or is_candidate or not node.roster.is_member:
-            return self._explained[1]
-        return (
-            ""
-            if node.voter.promises.is_promised(group, self._clock.now())
-            else "no running member is a candidate for it"
-        )
+        if self._explanation or is_candidate or not node.roster.is_member:
+            return self._explanation
+        if node.voter.promises.is_promised(group, self._clock.now()):
+            return ""
+        return "no running member is a candidate for it"
 
     async def run(self) -> None:
         """Drive the node until cancelled.
@@ -157,24 +158,24 @@ class RaftElection:
         async with create_task_group() as tg:
             self._tasks = tg
             tg.start_soon(self._driver.run)
-            tg.start_soon(self._send_offers)
+            tg.start_soon(self._offering.run)
             tg.start_soon(self._candidates.run)
             tg.start_soon(self._releases.run)
             tg.start_soon(
                 follow_contact, self._state, lambda: node.timing.promise_seconds, self._candidates.set_contact
             )
             await self._previous.run()
-            self._offers_changed.set()
+            self._offering.send_soon()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Get promises of `seconds` for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
-        refuse_if_needed(self._driver.node, self._silent())
+        refuse_if_needed(self._driver.node, self._reporter.list_silent())
 
         def ask_for(promise_seconds: float) -> float:
-            self._handover_seconds = promise_seconds
-            return self._promise_seconds
+            self._offering.handover_seconds = promise_seconds
+            return self._offering.promise_seconds
 
-        return handing_over(self._driver, self._state, self._clock, self._secret(), seconds, ask_for)
+        return handing_over(self._driver, self._state, self._clock, self._secret, seconds, ask_for)
 
     async def campaign(self, candidacy: Candidacy) -> None:
         """Offer to hold a group until cancelled. Then release it, and resign as leader if it was the last group.
@@ -188,7 +189,7 @@ class RaftElection:
             )
         try:
             with self._candidates.registered(candidacy):
-                await self._follow_fitness(candidacy)
+                await self._offering.follow_fitness(candidacy)
         except get_cancelled_exc_class():
             with move_on_after(candidacy.grace_seconds, shield=True):
                 await self._release(candidacy.group)
@@ -201,11 +202,11 @@ class RaftElection:
         this member keeps only the groups that no other can take. A voter that the quorum needs also passes its vote
         on, within `VOTE_SECONDS` more.
         """
-        self._is_leaving = True
+        self._offering.is_leaving = True
         answer: Latest[OffersResponse | None] = Latest(None)
         held = self._count(self._driver.node.state)
-        offers = self._offers()
-        promise_seconds = self._promise_seconds
+        offers = self._offering.list_offers()
+        promise_seconds = self._offering.promise_seconds
 
         def note_answer(received: LeaderResponse | None) -> None:
             if isinstance(received, OffersResponse):
@@ -253,7 +254,7 @@ class RaftElection:
 
     def status(self) -> Mapping[str, object]:
         """Return the election's fields for `kubevip status`."""
-        return {**self._describe(), "renewals": self._renewals.status()}
+        return {**self._reporter.describe(self._offering.find_unfenced_seconds), "renewals": self._renewals.status()}
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Show or change the members: `list`, `add`, `remove`, `replace`, with `name`, and for `add` `address`, `port`.
@@ -263,7 +264,7 @@ class RaftElection:
         :raises ElectionError: when it is refused, or nobody leads who could do it in time.
         """
         if verb == "list":
-            return {"members": self._describe()["members"]}
+            return {"members": self.status()["members"]}
         name = str(args.get("name", ""))
         members = self._driver.node.members
         try:
@@ -273,7 +274,7 @@ class RaftElection:
                     return f"{name} is a member"
                 case "remove":
                     await self._leader_requests.change(MemberRecord(name=name), is_removal=True)
-                    return f"{name} is no member any more{_alone([it for it in members if it != name])}"
+                    return f"{name} is no member any more{_warn_of_two([it for it in members if it != name])}"
                 case "replace" if name == self._process.name or self._has_rejoined(name):
                     self._leader_requests.check_heard()
                     return f"{name} is a member with the disk that it has: there is nothing to replace"
@@ -302,9 +303,7 @@ class RaftElection:
     def changed(self, state: SoftState) -> None:
         """Pass on the node's new state to candidacies and releases."""
         before = self._state.value
-        if self._driver.node.roster.may_split != self._may_split:
-            self._may_split = not self._may_split
-            self._offers_changed.set()
+        self._offering.follow_subgroup_support()
         if state.until > before.until:
             asked_at = self._driver.node.leases.holder.find_request_time(state.until)
             if asked_at is not None:
@@ -317,7 +316,7 @@ class RaftElection:
                 self._candidates.report_renewal(state)
             return
         if state.agreed.members is not before.agreed.members:
-            self._offers_changed.set()  # it may be a witness now, or none any more
+            self._offering.send_soon()  # it may be a witness now, or none any more
         self._state.set(state)
         self._candidates.report_change(state)
         self._releases.withdraw(state.leaving)
@@ -346,53 +345,7 @@ class RaftElection:
             case _:
                 logger.debug("%s term=%d", state.role.value, state.term)
 
-    # Offering and releasing groups
-
-    def _offers(self) -> tuple[Offer, ...]:
-        known = next((record for record in self._driver.node.records if record.name == self._process.name), None)
-        is_witness = self._is_witness if known is None else known.is_witness
-        if is_witness:
-            return ()
-        return self._previous.complete(candidate.offer() for candidate in self._candidates.by_group.values())
-
-    @property
-    def _promise_seconds(self) -> float:
-        """The shortest promise that is safe for the addresses held here."""
-        return max(self._previous.promise_seconds, self._handover_seconds, self.unfenced_seconds)
-
-    @property
-    def unfenced_seconds(self) -> float:
-        """How long addresses without a fence need until another node may take them."""
-        return max(
-            (candidate.candidacy.soonest_takeover() for candidate in self._candidates.by_group.values()), default=0.0
-        )
-
-    async def _follow_fitness(self, candidacy: Candidacy) -> None:
-        self._offers_changed.set()
-        stop_following = candidacy.fitness.follow(lambda _: self._offers_changed.set())
-        try:
-            await sleep_forever()
-        finally:
-            stop_following()
-
-    async def _send_offers(self) -> None:
-        """Give the node this member's offers; once for all changes of the same moment, or soon after."""
-        known = 0
-        while True:
-            await self._offers_changed.wait()
-            while len(self._candidates.by_group) > known + FEW_STARTING_GROUPS:
-                known = len(self._candidates.by_group)
-                await sleep(GATHER_SECONDS)
-            known = len(self._candidates.by_group)
-            self._offers_changed = Event()
-            self._offer()
-            await sleep(OFFER_SECONDS_PER_GROUP * len(self._candidates.by_group))
-
-    def _offer(self) -> None:
-        offers = self._offers()
-        is_leaving = self._is_leaving
-        seconds = self._promise_seconds
-        self._driver.do(lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=seconds))
+    # Releasing groups
 
     async def _wait_until_withdrawn(self, group: str) -> None:
         """Return when the addresses of `group` are withdrawn; its candidacy has the report that the tenure ended."""
@@ -411,9 +364,9 @@ class RaftElection:
         if parent and not self._candidates.leading_by(parent) and not self._previous.may_be_up(parent):
             await self._releases.release(parent)
         if self._candidates.by_group:
-            self._offers_changed.set()
+            self._offering.send_soon()
             return
-        self._offer()
+        self._offering.send()
         node = self._driver.node
         has_successor = node.has_successor(self._clock.now())
         self._driver.do(Node.resign)
@@ -429,7 +382,7 @@ class RaftElection:
         return placed + len(state.leaving)
 
 
-def _alone(left: Sequence[str]) -> str:
+def _warn_of_two(left: Sequence[str]) -> str:
     """Return a warning if exactly two members are `left`, and "" otherwise."""
     if len(left) != 2:
         return ""
@@ -443,7 +396,7 @@ def _record_of(name: str, args: Mapping[str, object]) -> MemberRecord:
     """
     address = ip_address(str(args.get("address", "")))
     port = args.get("port", DEFAULT_PORT)
-    if not name or not name.isprintable() or len(name) > LONGEST_NAME or " " in name:
+    if not name or not name.isprintable() or len(name) > MAX_NAME_LENGTH or " " in name:
         raise ValueError(f"expected a name without spaces, got {name[:80]!r}")
     if isinstance(port, bool) or not isinstance(port, int):
         raise ValueError(f"expected a port, got {port!r}")

@@ -1,9 +1,13 @@
-"""Starts a member: reads its state, finds its peers, opens its port, and connects the parts."""
+"""Starts a member: reads its state, finds its peers, opens its port, and connects the parts.
+
+The plugin calls `open_instance` for each configured raft election. `_Member` connects the protocol, which does no I/O,
+to the disk and the network, and yields the `RaftElection` through which the core uses it.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -15,7 +19,8 @@ from attrs import frozen
 from kubevip import Host, Latest
 from kubevip_election_raft._config import RaftConfig, is_live_change
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._consensus.values.entries import Process
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction, Message
 from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
 from kubevip_election_raft._disk.storage import Storage
@@ -25,6 +30,7 @@ from kubevip_election_raft._handover import PreviousMember
 from kubevip_election_raft._machine.calibration import Calibration, calibrate
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.goodbye_action import GoodbyeAction
+from kubevip_election_raft._machine.peer_tracker import PeerTracker, endpoints_of
 from kubevip_election_raft._membership.discovery import Discovery, await_discovery, discovery_in
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
@@ -39,11 +45,10 @@ from kubevip_election_raft._membership.rejoin import (
 )
 from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
-from kubevip_election_raft._membership.start_state import StartState, begin, endpoint_of, own_member
+from kubevip_election_raft._membership.start_state import StartState, begin, own_member
 from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
-from kubevip_election_raft._report.remedies import describe_lost_quorum
-from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
+from kubevip_election_raft._report.reporter import ClusterReporter
 from kubevip_election_raft._wire.codec import Ping
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
@@ -55,10 +60,6 @@ LISTEN_BACKLOG = 128
 
 #: A longer silence after a start is logged. The promises of an upgrade can cause one.
 LONG_SILENCE_SECONDS = 2.0
-
-#: A new member of a later epoch probes the addresses that it takes within this time: the election cannot rule out that
-#: a node which was declared off still answers for them.
-PROBE_SECONDS = 30.0
 
 #: By state directory and cluster, the last terms that this process reported: an election that is opened again must not
 #: repeat them.
@@ -131,6 +132,11 @@ class _Start:
     before: PreviousMember | None
     link: GroupLink | None
 
+    @property
+    def finds_itself(self) -> bool:
+        """Whether the cluster is self-organizing, so that no configuration lists its members."""
+        return self.discovery is not None
+
 
 class _Member:
     """Connects the protocol (`Node`) to the disk, the network and the core. It is also the `TransportHandler`."""
@@ -138,29 +144,25 @@ class _Member:
     def __init__(self, start: _Start, storage: Storage, calibration: Calibration, clock: Clock, rng: Random) -> None:
         self._start = start
         self._storage = storage
-        self._calibration = calibration
         self._clock = clock
-        self._identity = start.state.identity
-        self._listed = start.state.listed
-        self._name = self._identity.process.name
-        self._finds_itself = start.discovery is not None
-        self._node = node = self._make_node(rng)
-        self._known = (node.records, node.non_voters)
-        self._agreed = node.state.agreed.members
-        self._endpoints = endpoints_of(self._listed)
-        self._update_endpoints()
-        self._gossip = Gossip(node, start.host.drained_backends)
-        self._notices = Notices(finds_itself=self._finds_itself)
+        self._identity = identity = start.state.identity
+        self._node = node = self._make_node(calibration, rng)
         self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
-        self.election: RaftElection = self._make_election(rng)
         self.rejoin = Rejoin(is_in_kubernetes=start.link is not None)
-        self._goodbye: GoodbyeAction = GoodbyeAction(
-            start.host.will, self._identity.own, None if start.before is None else start.before.secret
+
+        self._goodbye = GoodbyeAction(
+            start.host.will, identity.own, None if start.before is None else start.before.secret
         )
+        self._gossip = Gossip(node, start.host.drained_backends)
+        self._peers = PeerTracker(node, start.state.listed, identity.own, self._goodbye)
         self.transport: Transport = self._make_transport(rng)
-        self._address_notes()
-        self._locator: Locator = Locator(node, self.transport, self._identity, start.keys.keyring, start.config.join)
-        self._wanted = Latest(start.config)
+        self._peers.address_notes(self.transport)
+        self._locator = Locator(node, self.transport, identity, start.keys.keyring, start.config.join)
+
+        self._notices = Notices(finds_itself=start.finds_itself)
+        self._reporter = self._make_reporter(calibration)
+        self.election: RaftElection = self._make_election(rng)
+        self._wanted = Latest(start.config)  # the newest configuration, which may not be applied yet
         self._is_listening = False
 
     def start(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
@@ -182,36 +184,38 @@ class _Member:
             endpoints = start.discovery.endpoints(start.config.port)
             tg.start_soon(watch_for_others, endpoints, identity, start.keys.keyring, node, self.rejoin)
             tg.start_soon(self._locator.run, endpoints)
-        logger.info("member=%s of=%s term=%d", self._name, ",".join(it.name for it in self._listed), node.raft.term)
+
+        name = node.process.name
+        logger.info("member=%s of=%s term=%d", name, ",".join(it.name for it in start.state.listed), node.raft.term)
         silent_seconds = node.voter.silent_until - self._clock.now()
         if silent_seconds > LONG_SILENCE_SECONDS:
             logger.warning(
                 "%s does not vote for %.0f s, because it may have given promises of that length before its start",
-                self._name,
+                name,
                 silent_seconds,
             )
 
     def reconfigure(self, new: RaftConfig) -> bool:
         """Apply a changed configuration without a restart, if possible. Return whether it was possible."""
-        is_possible = bool(self._node.state.agreed.members) and is_live_change(self._start.config, new, self._name)
+        node = self._node
+        is_possible = bool(node.state.agreed.members) and is_live_change(self._start.config, new, node.process.name)
         if is_possible:
             self._wanted.set(new)
         return is_possible
 
-    def _make_node(self, rng: Random) -> Node:
+    def _make_node(self, calibration: Calibration, rng: Random) -> Node:
         start = self._start
+        initial = InitialCluster(
+            voters=start.state.listed, own=start.state.own, asks=True, stands_first=start.config.stand_first
+        )
         node = Node(
             process=self._identity.process,
-            members=tuple(record.name for record in self._listed),
-            timing=self._calibration.timing,
+            initial=initial,
+            timing=calibration.timing,
             saved=start.state.saved,
             rng=rng,
             now=self._clock.now(),
-            stands_first=start.config.stand_first,
-            seeds=self._listed,
-            asks=True,
-            own=start.state.own,
-            max_voters=start.config.max_voters if self._finds_itself else 0,
+            max_voters=start.config.max_voters if start.finds_itself else 0,
             has_certificates=not start.keys.keyring.is_plain,
         )
         if start.before is not None:
@@ -220,77 +224,51 @@ class _Member:
             start.link.attach(node)
         return node
 
-    def _make_election(self, rng: Random) -> RaftElection:
-        joins_later_epoch = self._node.epoch > 0 and self._node.roster.is_new
-        return RaftElection(
-            self._driver,
-            clock=self._clock,
-            rng=rng,
-            is_witness=any(record.is_witness for record in self._listed if record.name == self._name),
-            last_terms=_last_terms.setdefault(self._storage.path.parent, {}),
-            describe=self._describe,
-            explain=self._explain,
-            advise=self._advise,
-            secret=lambda: self._goodbye.secret,
-            silent=self._find_silent,
-            locate=(lambda address: self._locator.locate(address)) if self._finds_itself else None,
-            before=self._start.before,
-            probe_seconds=PROBE_SECONDS if joins_later_epoch else 0.0,
-        )
-
     def _make_transport(self, rng: Random) -> Transport:
-        roster = self._node.roster
+        start = self._start
         return Transport(
             self._identity,
-            self._endpoints_of(roster.peers),
-            self._start.keys.keyring,
+            self._peers.select(self._node.roster.peers),
+            start.keys.keyring,
             self,
             clock=self._clock.now,
             rng=rng,
-            listed=endpoints_of(self._listed),
-            admits_members=self._finds_itself,
-            notes=self._start.host.notes,
+            listed=endpoints_of(start.state.listed),
+            admits_members=start.finds_itself,
+            notes=start.host.notes,
         )
 
-    def _find_silent(self) -> Sequence[str]:
-        return silent_members(self._node, self.transport, self._clock.now())
-
-    def _explain(self) -> str:
-        """Report why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
-        reason = why_nobody_leads(self._node, self._find_silent())
-        advice = self._advise() if reason and self._start.link is not None else ""
-        return f"{reason}; {advice}" if advice else reason
-
-    def _advise(self) -> str:
-        """Name the remedy if the cluster has no quorum; "" if it has one."""
-        is_in_kubernetes = self._start.config.group_file is not None
-        return describe_lost_quorum(self._node, self._clock.now(), is_in_kubernetes=is_in_kubernetes)
-
-    def _describe(self) -> Mapping[str, object]:
-        node = self._node
-        rotation = self._start.rotation
-        return describe_members(
-            node,
+    def _make_reporter(self, calibration: Calibration) -> ClusterReporter:
+        return ClusterReporter(
+            self._node,
             self.transport,
-            self._endpoints,
-            self._clock.now(),
-            calibration=self._calibration,
-            gossip=self._gossip,
-            warnings=[*(rotation.warnings if rotation is not None else ()), *filter(None, [self._advise()])],
-            digest=self._start.host.config_digest(),
-            finds_itself=self._finds_itself,
-            is_unfenced=lambda: self.election.unfenced_seconds > node.leases.holding_timing.promise_seconds,
+            self._peers.endpoints,
+            self._gossip,
+            config=self._start.config,
+            host=self._start.host,
+            calibration=calibration,
+            rotation=self._start.rotation,
+            clock=self._clock.now,
+        )
+
+    def _make_election(self, rng: Random) -> RaftElection:
+        return RaftElection(
+            self._driver,
+            self._reporter,
+            clock=self._clock,
+            rng=rng,
+            last_terms=_last_terms.setdefault(self._storage.path.parent, {}),
+            secret=self._goodbye.secret,
+            locate=self._locator.locate if self._start.finds_itself else None,
+            before=self._start.before,
         )
 
     def _send(self, messages: Sequence[Outgoing]) -> None:
-        if self._have_members_changed():
-            self._follow_members()
+        self._peers.follow_newest(self.transport)
         self.transport.send_all(messages)
 
     def _note_state(self, state: SoftState) -> None:
-        if self._have_members_changed() or state.agreed.members is not self._agreed:
-            self._agreed = state.agreed.members
-            self._follow_members()
+        self._peers.follow_committed(state.agreed.members, self.transport)
         self._notices.log_new_notices(self._node, self._identity.own, self._clock.now())
         self.election.changed(state)
 
@@ -322,7 +300,7 @@ class _Member:
         return self._node.roster.has_other_disk(sender)
 
     def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
-        if self._finds_itself and not source and introduction.has_state:
+        if self._start.finds_itself and not source and introduction.has_state:
             self._locator.note_records(it for it in introduction.records if it.name == sender.name)
             if is_bootstrapped_again(self._node.records, sender, introduction):
                 self.rejoin.note_founder(sender.name)
@@ -332,60 +310,21 @@ class _Member:
                 return  # the sender will learn about the current cluster
         self.election.met(sender, introduction, source)
 
-    # Changes of the members
-
-    def _have_members_changed(self) -> bool:
-        return self._node.records is not self._known[0] or self._node.non_voters is not self._known[1]
-
-    def _follow_members(self) -> None:
-        """Connect to the newest members in the log.
-
-        A removed member stays connected until its removal is committed, because it may be waiting for that result.
-        """
-        node = self._node
-        if self._have_members_changed():
-            (voters, non_voters) = self._known
-            self._known = (node.records, node.non_voters)
-            self._update_endpoints()
-            self._goodbye.set_recipients(self._endpoints_of(node.roster.other_voters))
-            self._address_notes()
-            for name, peer in node.roster.peers.items():
-                if peer.process is not None and node.roster.has_other_disk(peer.process):
-                    self.transport.hang_up(name)
-            if node.records is not voters:
-                logger.info("members=%s", ",".join(node.members))
-            for name in sorted(node.non_voters.keys() ^ non_voters.keys()):
-                logger.info("guest=%s %s", name, "is here" if name in node.non_voters else "left")
-        # After a restart only the snapshot may know the address of a member whose removal is later in the log.
-        leaving = endpoints_of(it for it in self._agreed if it.name not in node.members and it.name != self._name)
-        self._endpoints = leaving | self._endpoints
-        self.transport.set_peers(self._endpoints_of((*node.roster.peers, *leaving)))
-
-    def _address_notes(self) -> None:
-        """Exchange notes with the other members that may hold a group."""
-        records = (*self._node.records, *self._node.non_voters.values())
-        names = {it.name for it in records if not it.is_witness} & self._endpoints.keys()
-        self.transport.notes.set_members(self._endpoints_of(names - {self._name}) if self._name in names else {})
-
-    def _update_endpoints(self) -> None:
-        self._endpoints.update(endpoints_of((*self._node.records, *self._node.non_voters.values())))
-        self._endpoints[self._name] = self._identity.own  # the cluster hears it from this member, if it has moved
-
-    def _endpoints_of(self, names: Iterable[str]) -> dict[str, Endpoint]:
-        return {name: self._endpoints[name] for name in names}
+    # The port and the configuration
 
     def _listen(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
         """Open the port as soon as there can be a peer: a member, a removed member, or a machine that wants to join."""
         config = self._start.config
         node = self._node
         now = self._clock.now
-        if self._is_listening or not (self._finds_itself or len(self._wanted.value.members) > 1 or node.roster.peers):
+        may_have_peers = self._start.finds_itself or len(self._wanted.value.members) > 1 or node.roster.peers
+        if self._is_listening or not may_have_peers:
             return
         listeners = [stack.enter_context(listening(self._identity.own, LISTEN_BACKLOG))]
         if config.join is not None:
             join_endpoint = Endpoint(address=config.join, port=config.port)
             listeners.append(stack.enter_context(listening(join_endpoint, LISTEN_BACKLOG, is_virtual=True)))
-        stack.enter_context(self._goodbye.registered(self._endpoints_of(node.roster.other_voters)))
+        stack.enter_context(self._goodbye.registered(self._peers.select(node.roster.other_voters)))
         tg.start_soon(self.transport.run, *listeners)
         tg.start_soon(MissingMembers(now()).run, lambda: _heard_at(node, self.transport), now)
         tg.start_soon(watch_quorum, self._driver, self.rejoin, self.transport.ping_all, now)
@@ -403,17 +342,12 @@ class _Member:
                     self._listen(tg, stack)
                 if applied.timing != before.timing:
                     await scheduling.aclose()
-                    self._calibration = await scheduling.enter_async_context(
+                    self._reporter.calibration = await scheduling.enter_async_context(
                         calibrate(applied, self._start.host, self._storage)
                     )
-                    await self._driver.change_timing(self._calibration.timing)
+                    await self._driver.change_timing(self._reporter.calibration.timing)
 
 
 def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
     """Return when each of the other voters was heard last; nothing if this member is a non-voter."""
     return {name: transport.heard_at(name) for name in node.roster.other_voters} if node.roster.is_member else {}
-
-
-def endpoints_of(records: Iterable[MemberRecord]) -> dict[str, Endpoint]:
-    """Return where members listen that the log knows."""
-    return {record.name: endpoint_of(record) for record in records if record.address}

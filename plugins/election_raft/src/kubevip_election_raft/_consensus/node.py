@@ -21,7 +21,7 @@ A node passes events between these parts, each of which has its own state:
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from random import Random
 from typing import assert_never
 
@@ -52,6 +52,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Process,
     Saved,
 )
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
@@ -67,36 +68,26 @@ class Node:
         self,
         *,
         process: Process,
-        members: Sequence[str],
+        initial: InitialCluster,
         timing: Timing,
         saved: Saved,
         rng: Random,
         now: float,
-        stands_first: bool = False,
-        seeds: Sequence[MemberRecord] = (),
-        asks: bool = False,
-        own: MemberRecord | None = None,
         max_voters: int = 0,
         has_certificates: bool = False,
     ) -> None:
         """Start as a follower that gives no vote and no promise until its earlier promises have expired.
 
-        :param members: the names of the voters, in the same order on all members. Used until the log names the voters.
         :param saved: the state that the last run of this member left on its disk.
-        :param stands_first: start an election before the other members when the cluster forms.
-        :param seeds: the full records of `members`.
-        :param asks: without state, vote only after it is known that no cluster exists (see `introductions`).
-        :param own: this member's record, if `seeds` does not have it. The member then asks to join as a non-voter.
         :param max_voters: the maximum number of voters in a self-organizing cluster; 0 if the operator chooses them.
         :param has_certificates: members prove their names, so a reinstalled machine may rejoin without an operator.
         """
         log = Log(saved.snapshot, saved.entries)
         hard_state = evolve(saved.hard_state, disk_id=process.disk_id)
-        seeds = tuple(seeds) or tuple(MemberRecord(name=name) for name in members)
         self.process = process
         self.overload = Overload(timing)
         self.delays = DELAYS
-        self.roster = Roster(process, log, seeds, asks=asks, own=own, max_voters=max_voters)
+        self.roster = Roster(process, log, initial, max_voters)
         self.outbox = Outbox(saved.hard_state, log)  # a new disk id is saved with the first step
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
         self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
@@ -107,8 +98,8 @@ class Node:
         self._awake_since = now
         self._deadline: float | None = None  # None: must be recomputed
         self._shown: SoftState | None = None
-        self.raft.timer.position = [*members, process.name].index(process.name)  # last, if it is not listed
-        self.raft.timer.form(self.voter.silent_until, stands_first=stands_first)
+        self.raft.timer.position = initial.position_of(process.name)
+        self.raft.timer.form(self.voter.silent_until, stands_first=initial.stands_first)
         self.raft.update_members()
         self.leases.count_on_agreed_voters(now)
 
@@ -529,7 +520,8 @@ class Node:
             self.outbox.send((name,), own)  # it has just started, and needs them if it comes to lead
         if peer.learn(offers) and self.placing is not None:
             self.placing.place_and_send(now)
-        if offers.request and (answer := self.answer_leaving(name, offers.request, now)) is not None:
+        answer = self.answer_leaving(name, offers.request, now) if offers.request else None
+        if answer is not None:
             self.outbox.send((name,), answer)
 
     def _on_introduction(self, received: ReceivedIntroduction, now: float) -> None:

@@ -23,9 +23,9 @@ from kubevip import Host, __version__
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._disk.storage import Storage, StorageError, owner_of
+from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
 from kubevip_election_raft._membership.own_keys import AnotherKeyError, OwnKeys, cluster_of
-from kubevip_election_raft._membership.start_state import endpoint_of
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import PREVIOUS, KeysError, load_keys
 from kubevip_election_raft._wire.identity import Identity

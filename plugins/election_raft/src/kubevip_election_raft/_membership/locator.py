@@ -14,9 +14,9 @@ from kubevip import IPAddress
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.lookup import NoCluster
 from kubevip_election_raft._membership.search import look_up_all
-from kubevip_election_raft._membership.start_state import endpoint_of
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint

@@ -5,14 +5,13 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable
-from ipaddress import ip_address
 from pathlib import Path
 from random import Random
 
 from anyio import to_thread
 from attrs import evolve, frozen
 
-from kubevip import Host, Port, __version__
+from kubevip import Host, __version__
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.values.entries import (
     OPENINGS_PER_PROCESS,
@@ -25,12 +24,13 @@ from kubevip_election_raft._consensus.values.epoch import count_of, members_of, 
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._group_file.content import GroupFile
+from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
 from kubevip_election_raft._membership.search import search_cluster
 from kubevip_election_raft._wire.identity import Identity
-from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
+from kubevip_election_raft._wire.tcp.sockets import NoAddressError
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -122,11 +122,6 @@ async def begin(
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))
     return StartState(identity=evolve(identity, epoch=found.epoch), own=own, saved=saved, listed=found.members)
-
-
-def endpoint_of(record: MemberRecord) -> Endpoint:
-    """Return where a member listens, whose address is known."""
-    return Endpoint(address=ip_address(record.address), port=Port(record.port))
 
 
 def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:

@@ -1,18 +1,20 @@
-"""Describes the cluster for `kubevip status`, as one member sees it."""
+"""Describes the cluster for `kubevip status`, as one member sees it.
+
+`_report.reporter` puts the results of these functions together. All results are JSON-compatible. A row calls a
+non-voting member "guest", because that value is released.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from kubevip import __version__
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._machine.calibration import Calibration
 from kubevip_election_raft._machine.driver import describe_hung_disk, describe_probation
-from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._report.notices import (
     describe_configuration,
@@ -29,34 +31,21 @@ SILENT_SECONDS = 3.0
 
 
 def describe_members(
-    node: Node,
-    transport: Transport,
-    endpoints: Mapping[str, Endpoint],
-    now: float,
-    calibration: Calibration | None = None,
-    digest: str = "",
-    *,
-    finds_itself: bool = False,
-    gossip: Gossip | None = None,
-    warnings: Sequence[str] = (),
-    is_unfenced: Callable[[], bool] = lambda: True,
-) -> Mapping[str, object]:
-    """Return leader, term, quorum ("2/3": voters that answer, of all) and a row for each member, JSON-compatible.
+    node: Node, transport: Transport, endpoints: Mapping[str, Endpoint], now: float, digest: str = ""
+) -> dict[str, object]:
+    """Return leader, term, quorum ("2/3": voters that answer, of all) and a row for each member.
 
-    `epoch` is how often the group was recovered. `refused` counts the connections that were turned away. `waiting`
-    says for whom a node without a leader waits, and why each does not answer, or that it waits to be added or replaced,
-    or was removed; absent otherwise. `missing` has those members as data, and how many of them a majority needs.
-    `warnings` are those of this machine, of the connections, and of other members.
-    `groups_without_spare` are held here, and no other member could take them over; absent in a group of one.
+    `epoch` is how often the cluster was recovered.
+
+    :param digest: the digest of this member's configuration.
     """
     state = node.state
-    own = node.process.name
     silent = silent_members(node, transport, now)
-    rows: list[dict[str, object]] = []
     witnesses = {record.name for record in node.records if record.is_witness}
+    rows: list[dict[str, object]] = []
     for name in node.members:
         row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": name in witnesses}
-        if name == own:
+        if name == node.process.name:
             row |= {"state": state.role.value, "heard_ms": None, "rtt_ms": None, "version": __version__}
             row["config"] = digest
         else:
@@ -67,23 +56,9 @@ def describe_members(
             row |= _describe_link(transport, name, now)
         rows.append(row)
     rows += [_describe_non_voter(node, transport, name, endpoints, now) for name in node.non_voters]
-    own_warnings = [*(calibration.warnings if calibration is not None else ()), *warnings]
-    asked = node.leases.holder.promise_seconds
-    usual = node.leases.holding_timing.promise_seconds
-    notes: list[str] = []  # no warning: the core reports a missing fence, and a command `after` is no fault
-    if asked > usual and is_unfenced():  # else an upgrade asks for that
-        notes.append(
-            f"{own} needs time to give its addresses up: if it is lost, they move after {asked * 1000:.0f} ms, "
-            f"not {usual * 1000:.0f}"
-        )
-    own_warnings += filter(None, (describe_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
-    own_warnings += describe_lease_failures(node)
-    if not finds_itself and (differs := describe_configuration(node)):
-        own_warnings.append(differs)
-    if finds_itself and state.leader is None and (moved := _describe_move(node, endpoints[own])):
-        own_warnings.append(moved)
+
     voters_heard = count_voters_heard(node, silent)
-    described: dict[str, object] = {
+    return {
         "leader": state.leader,
         "term": state.term,
         "epoch": count_of(node.epoch),
@@ -91,31 +66,59 @@ def describe_members(
         "voters": len(node.members),
         "voters_heard": voters_heard,
         "members": rows,
-        "is_real_time": calibration and calibration.is_real_time,
-        "notes": notes,
-        "refused": transport.refused_count,
-        "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else describe_others(node, now))],
     }
-    absent = [row["name"] for row in rows if row["state"] == "unreachable"]
-    if gossip is not None and (groups := gossip.find_groups_without_spare([*map(str, absent)])) is not None:
-        described["groups_without_spare"] = groups
-    advice = describe_wait(node, endpoints[own])
+
+
+def describe_waiting(
+    node: Node, transport: Transport, endpoints: Mapping[str, Endpoint], now: float
+) -> dict[str, object]:
+    """Return the fields that say what this member waits for; nothing if it does not wait.
+
+    `waiting` says that the member waits to be added or replaced, or was removed. Without a quorum, it names the voters
+    that do not answer, and why. `missing` has those voters as data, and how many of them a quorum needs.
+    """
+    advice = describe_wait(node, endpoints[node.process.name])
     if advice:
-        described["waiting"] = advice
-        return described
-    missing = len(node.members) // 2 + 1 - voters_heard
-    if state.role is not Role.LEADER and state.leader is None and missing > 0:
-        lacking = [
-            {"name": name, "address": str(endpoints[name]), "why": transport.links[name].problem or "no answer"}
-            for name in silent
-        ]
-        peers = ", ".join("{name} at {address} ({why})".format_map(it) for it in lacking)
-        described |= {"waiting": f"waiting for {missing} of {peers}", "missing": {"for": missing, "members": lacking}}
-    return described
+        return {"waiting": advice}
+
+    silent = silent_members(node, transport, now)
+    missing = len(node.members) // 2 + 1 - count_voters_heard(node, silent)
+    if node.state.role is Role.LEADER or node.state.leader is not None or missing <= 0:
+        return {}
+    lacking = [
+        {"name": name, "address": str(endpoints[name]), "why": transport.links[name].problem or "no answer"}
+        for name in silent
+    ]
+    peers = ", ".join("{name} at {address} ({why})".format_map(it) for it in lacking)
+    return {"waiting": f"waiting for {missing} of {peers}", "missing": {"for": missing, "members": lacking}}
+
+
+def list_warnings(node: Node, transport: Transport, own: Endpoint, now: float, *, finds_itself: bool) -> list[str]:
+    """Return the warnings about this member, which listens at `own`, about its connections, and about other members.
+
+    :param finds_itself: the cluster is self-organizing, so no configuration lists its members.
+    """
+    warnings = [describe_overload(node), describe_hung_disk(node, now) or describe_probation(node)]
+    warnings += describe_lease_failures(node)
+    if not finds_itself:
+        warnings.append(describe_configuration(node))
+    elif node.state.leader is None:
+        warnings.append(_describe_move(node, own))
+    warnings += transport.warnings
+    if not finds_itself:
+        warnings += describe_others(node, now)
+    return [warning for warning in warnings if warning]
+
+
+def list_unreachable(node: Node, transport: Transport, now: float) -> list[str]:
+    """Return the members whose rows say "unreachable"."""
+    voters = [name for name in silent_members(node, transport, now) if name != node.state.leader]
+    linked = [name for name in node.non_voters if name in transport.links]
+    return [*voters, *[name for name in linked if now - transport.heard_at(name) > SILENT_SECONDS]]
 
 
 def _describe_move(node: Node, own: Endpoint) -> str:
-    """Report that this member listens elsewhere than its group knows, with the remedy; "" if it does not."""
+    """Report that this member listens elsewhere than its cluster knows, with the remedy; "" if it does not."""
     known = next((it.address for it in (*node.records, *node.non_voters.values()) if it.name == node.process.name), "")
     if known in ("", str(own.address)):
         return ""

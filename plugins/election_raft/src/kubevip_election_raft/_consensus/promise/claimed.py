@@ -1,4 +1,8 @@
-"""The records that `holder_side` keeps about the groups that it holds or requests, and about each voter."""
+"""The records that `holder_side` keeps about the groups that this process holds or requests.
+
+A claim asks the voters to promise one group to this process. Its grant is the log entry that placed the group here.
+A tenure is one uninterrupted period of holding a group.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import math
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
 from kubevip_election_raft._consensus.values.messages import Claim, Grant
 from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
@@ -84,15 +88,6 @@ class ClaimSets:
         )
         self.add(new)
         return new
-
-
-@frozen
-class VoterReply:
-    """The newest response of a voter: its round, the end of its promise, and the groups that it refused."""
-
-    round: int
-    until: float
-    refused: frozenset[str]
 
 
 def describe_holdings(

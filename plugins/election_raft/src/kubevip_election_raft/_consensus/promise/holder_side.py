@@ -1,9 +1,9 @@
 """The holder's side of the promise rule: requests promises for groups, and computes the leases that result.
 
-A process holds a group while a majority of the voters has promised the group to it. A voter counts the length of a
-promise from the receipt of the request. The holder counts length / 1.2 from *before* it sent the request. So the lease
-ends before the promise does, even if each clock runs 8.3 % off. A response names the round of its request, and the
-holder never uses the time at which a response arrives.
+A promise is one voter's short lease on a group of virtual IPs. A process holds a group while a majority of the voters
+has promised the group to it. A voter counts the length of a promise from the receipt of the request. The holder counts
+length / 1.2 from *before* it sent the request. So the lease ends before the promise does, even if each clock runs
+8.3 % off. A response names the round of its request, and the holder never uses the time at which a response arrives.
 
 With each heartbeat the holder sends every voter one request for all groups, no matter which member leads. A response
 covers all claims except the refused ones. So all groups without a refusal share one lease, and renewing thousands of
@@ -25,7 +25,8 @@ from itertools import groupby
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, VoterReply, describe_holdings
+from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, describe_holdings
+from kubevip_election_raft._consensus.promise.replies import Replies, VoterReply
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
@@ -46,15 +47,11 @@ class Holder:
         self.min_promise_seconds = 0.0
         self._claim_sets = ClaimSets()
         self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together again
-        self._asked: dict[int, tuple[float, float]] = {}  # by round: time before it was sent, and the end of its lease
-        self._answers: dict[str, VoterReply] = {}  # by voter
-        self.round = self._tenures = 0
+        self._replies = Replies()
+        self.round = 0  # of the newest request
+        self._tenures = 0  # how many periods of holding have begun; it numbers them
         self.released: dict[str, Grant] = {}
         """By group, the newest grant under which it was given back."""
-        self._quorum = 1
-        self._voters: frozenset[str] = frozenset()
-        self._members_index = 0  # of the entry that set the voters
-        self._ahead: dict[str, PromiseResponse] = {}  # by voter, its newest answer that names newer members
         # shared by all held groups that are not in `ClaimSets.separate`
         self._lease = Lease(until=-math.inf, is_shared=True)
         # The earliest and the latest end of a lease among the separate claim sets.
@@ -63,9 +60,9 @@ class Holder:
         self._is_lease_used = False
         self._dropped: list[str] = []  # the groups that were given up since the last update
         self._is_batch = False
-        self.beat_at = math.inf
+        self.beat_at = math.inf  # when the next request is due
         self.holdings: Mapping[str, Holding] = {}
-        self.leaving: Mapping[str, Holding] = {}
+        self.leaving: Mapping[str, Holding] = {}  # placed elsewhere, but their addresses may still be up here
 
     # Groups to hold
 
@@ -90,13 +87,9 @@ class Holder:
         change again before the lease has ended.
         """
         for claim_set in self._claim_sets.list_all():
-            claim_set.kept_until = self._until(claim_set)
+            claim_set.kept_until = self._replies.find_lease_end(claim_set)
         self._claim_sets.separate_all()
-        self._voters = frozenset(voters)
-        self._members_index = members_index
-        self._quorum = len(self._voters) // 2 + 1
-        ahead = self._ahead
-        self._ahead = {}
+        ahead = self._replies.set_voters(voters, members_index)
         with self.batch(now):
             for voter, response in ahead.items():
                 self.answer(voter, response, now)
@@ -104,10 +97,9 @@ class Holder:
     def forget_voter(self, voter: str) -> None:
         """Forget the promises of a voter whose name belongs to another disk now. Call `set_voters` right afterwards."""
         for claim_set in self._claim_sets.list_all():
-            claim_set.kept_until = self._until(claim_set)
+            claim_set.kept_until = self._replies.find_lease_end(claim_set)
             claim_set.promised.pop(voter, None)
-        self._answers.pop(voter, None)
-        self._ahead.pop(voter, None)
+        self._replies.forget_voter(voter)
 
     def place(
         self, groups: Collection[str], grant: Grant, failover: Failover, *, is_committed: bool, now: float
@@ -115,14 +107,14 @@ class Holder:
         """Start to request promises for `groups`. The groups are held only after the placement is committed."""
         runs = groupby(groups, self.released.get)
         groups = [group for released, run in runs if released is None or released < grant for group in run]
-        for claim_set in (
-            self._claim_sets.select(groups) if is_committed else ()
-        ):  # an existing holding changes only when the placement is committed
+        # An existing holding changes only when the placement is committed.
+        existing = self._claim_sets.select(groups) if is_committed else []
+        for claim_set in existing:
             if claim_set.grant == grant:
                 claim_set.is_committed = True
             elif not claim_set.is_leaving:  # otherwise `Leases.release` applies the placement again later
                 # The group was placed on this process again, so the holding continues under the new grant.
-                claim_set.promised = self._promised(claim_set)
+                claim_set.promised = self._replies.list_promise_ends(claim_set)
                 claim_set.first_round = self.round + 1
                 claim_set.claims = _claim_all(claim_set.claims, grant)
                 claim_set.grant = grant
@@ -153,7 +145,7 @@ class Holder:
             if claim_set.is_committed and not claim_set.was_held:
                 unused += claim_set.claims
             elif claim_set.is_committed and not claim_set.is_leaving:
-                claim_set.promised = self._promised(claim_set)
+                claim_set.promised = self._replies.list_promise_ends(claim_set)
                 claim_set.first_round = math.inf
                 claim_set.is_leaving = True
                 self._claim_sets.separate[claim_set] = None
@@ -218,11 +210,7 @@ class Holder:
         This guarantees that the promises of a later round never end before those of an earlier round.
         `_update_separate_sets` relies on that.
         """
-        self._asked = {round_: (at, min(until, at + self._span)) for round_, (at, until) in self._asked.items()}
-        self._answers = {
-            voter: evolve(answer, until=self._asked[answer.round][1] if answer.round in self._asked else -math.inf)
-            for voter, answer in self._answers.items()
-        }
+        self._replies.shorten(self._lease_seconds)
 
     def end_all(self, now: float) -> None:
         """End all holdings now, and discard all promises, because the addresses may have been up unsupervised."""
@@ -230,8 +218,7 @@ class Holder:
             claim_set.promised.clear()
             claim_set.tenure = 0
             claim_set.kept_until = -math.inf
-        self._asked.clear()
-        self._answers.clear()
+        self._replies.forget_rounds()
         self._claim_sets.separate_all()
         self._update_holdings(now)
 
@@ -270,11 +257,8 @@ class Holder:
             return None
         due = max(min(self.beat_at, now), now - self._timing.heartbeat_seconds / 2)
         self.beat_at = due + self._timing.heartbeat_seconds
-        since = now - self._span
-        for round_ in [round_ for round_, (asked_at, _) in self._asked.items() if asked_at <= since]:
-            del self._asked[round_]
         self.round += 1
-        self._asked[self.round] = now, now + self._span
+        self._replies.start_round(self.round, self._lease_seconds, now)
         unheld = self.list_unheld(now)
         return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims, unheld=unheld)
 
@@ -298,14 +282,16 @@ class Holder:
         A refusal does not cancel earlier promises. If the voter knows a newer list of members, the response is kept
         until that list is committed here, because the response often arrives before the commit.
         """
-        if not response.is_for(self._process) or response.round not in self._asked:
+        replies = self._replies
+        if not response.is_for(self._process) or response.round not in replies.asked:
             return
-        if response.members_index > self._members_index:
-            self._ahead[voter] = response
+        if response.members_index > replies.members_index:
+            replies.ahead[voter] = response
             return
-        (_, until) = self._asked[response.round]
-        newest = self._answers.get(voter)
-        if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
+        _, until = replies.asked[response.round]
+        newest = replies.newest.get(voter)
+        refuses_many = len(response.refused) > FEW_REFUSALS
+        if refuses_many and voter != self._process.name and replies.has_quorum_without(voter, response.round):
             return  # ignore it, or each refused group would need its own lease at every heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
         # out of order: it counts only for groups refused since
@@ -315,24 +301,19 @@ class Holder:
             if refused or (newest is not None and newest.refused):
                 self._keep_promises(voter, refused)
                 self._keep_promises(voter, newest.refused if newest is not None else ())
-            self._answers[voter] = VoterReply(response.round, until, refused)
+            replies.newest[voter] = VoterReply(response.round, until, refused)
         self._update_holdings(now)
 
     def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
         """Separate the refused groups from the shared lease, and keep the promises that `voter` gave for them."""
         for claim_set in self._claim_sets.select(sorted(groups)):
-            until = self._promised_until(claim_set, voter)
+            until = self._replies.find_promise_end(claim_set, voter)
             if until > -math.inf:
                 claim_set.promised[voter] = until
             self._claim_sets.separate[claim_set] = None
 
-    def _can_do_without(self, voter: str, round_: int) -> bool:
-        """Return whether a majority without `voter` has promised all groups, in this round or the previous one."""
-        others = (answer for name, answer in self._answers.items() if name != voter and name in self._voters)
-        willing = sum(not answer.refused and answer.round >= round_ - 1 for answer in others)
-        return voter != self._process.name and willing >= self._quorum
-
     def _count_late(self, voter: str, round_: int, until: float, groups: Collection[str]) -> None:
+        """Count the promises for `groups` in a response that a newer response has overtaken."""
         for claim_set in self._claim_sets.select(sorted(groups)):
             if claim_set.first_round <= round_:
                 claim_set.promised[voter] = max(until, claim_set.promised.get(voter, -math.inf))
@@ -359,44 +340,18 @@ class Holder:
 
     def find_request_time(self, until: float) -> float | None:
         """Return when this process asked for the lease that ends at `until`; None if that round is forgotten."""
-        for asked_at, end in reversed(self._asked.values()):
-            if end == until:
-                return asked_at
-        return None
+        return self._replies.find_request_time(until)
 
     @property
-    def _span(self) -> float:
+    def _lease_seconds(self) -> float:
+        """For how long this process relies on a promise, which allows for clock drift."""
         return self.promise_seconds / CLOCK_RATIO
-
-    def _promised_until(self, claim_set: ClaimSet, voter: str) -> float:
-        """Return until when `voter` has promised all groups of a claim set."""
-        before = claim_set.promised.get(voter, -math.inf)
-        newest = self._answers.get(voter)
-        if newest is None or newest.round < claim_set.first_round or not newest.refused.isdisjoint(claim_set.claims):
-            return before
-        return max(before, newest.until)
-
-    def _promised(self, claim_set: ClaimSet) -> dict[str, float]:
-        """Return, for each voter, until when it has promised all groups of a claim set."""
-        return {voter: self._promised_until(claim_set, voter) for voter in (*claim_set.promised, *self._answers)}
-
-    def _until(self, claim_set: ClaimSet) -> float:
-        """Return when the lease of a claim set ends; minus infinity if no majority has promised it yet."""
-        return max(self._end([self._promised_until(claim_set, voter) for voter in self._voters]), claim_set.kept_until)
-
-    def _end(self, ends: list[float]) -> float:
-        """Return until when a majority has promised, given the end of each voter's promise."""
-        if len(ends) < self._quorum:
-            return -math.inf
-        ends.sort(reverse=True)
-        return ends[self._quorum - 1]
 
     def _update_holdings(self, now: float) -> None:
         """Recompute which groups are held."""
         if self._is_batch:
             return
-        ends = [answer.until for voter, answer in self._answers.items() if voter in self._voters]
-        until = self._end(ends)
+        until = self._replies.find_shared_end()
         lease = self._lease
         if min(until, lease.until) <= now:  # it ran out, or there was none: the next lease is a new one
             self._lease = Lease(until=until, is_shared=True)
@@ -412,10 +367,8 @@ class Holder:
 
         A claim set can share the lease once a majority has promised it since its first round, and no voter refuses it.
         """
-        answers = [answer for voter, answer in self._answers.items() if voter in self._voters]
-        rounds = sorted([answer.round for answer in answers], reverse=True)
-        common_round = rounds[self._quorum - 1] if len(rounds) >= self._quorum else -1
-        refused = frozenset[str]().union(*[answer.refused for answer in answers if answer.until > now])
+        common_round = self._replies.find_common_round()
+        refused = self._replies.find_refused(now)
         holdings = dict(self.holdings)
         leaving = dict(self.leaving)
         lease = self._lease
@@ -433,7 +386,7 @@ class Holder:
             if shares:
                 until = lease.until
             elif claim_set.promised or claim_set.kept_until > -math.inf or claim_set.first_round <= common_round:
-                until = self._until(claim_set)
+                until = self._replies.find_lease_end(claim_set)
             else:
                 until = -math.inf  # too few voters know of it yet
             if claim_set.is_leaving:

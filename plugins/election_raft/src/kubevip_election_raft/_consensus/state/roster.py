@@ -1,8 +1,9 @@
-"""One member's view of the cluster: the voters, the non-voters, and their offers.
+"""One member's view of the cluster: the voters, the non-voters, and their offers (the groups that each would hold).
 
-The log defines the members. Until it does, they come from the configuration and from the introductions of peers.
-Through introductions a new member bootstraps or discovers the cluster, and a removed member learns of its removal.
-`introductions` has the rules.
+The log defines the members. Until it does, they come from the configuration and from the introductions of peers. An
+introduction is the list of members that a peer sends when it connects. Through introductions a new member bootstraps or
+discovers the cluster, and a removed member learns of its removal. `introductions` has the rules. The wire format calls
+the non-voters `guests`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import NO_DISK, MemberRecord, Process
+from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Introduction, Offers
 
 
@@ -28,28 +30,19 @@ class Roster:
     The parameters are those of `Node`.
     """
 
-    def __init__(
-        self,
-        process: Process,
-        log: Log,
-        seeds: tuple[MemberRecord, ...],
-        *,
-        asks: bool,
-        own: MemberRecord | None,
-        max_voters: int,
-    ) -> None:
+    def __init__(self, process: Process, log: Log, initial: InitialCluster, max_voters: int) -> None:
         self.process = process
         self.max_voters = max_voters
         self._log = log
-        self._seeds = seeds
-        self._asks = asks
-        self.members = tuple(record.name for record in seeds)
+        self._seeds = initial.voters  # the voters until the log names them
+        self._asks = initial.asks
+        self.members = tuple(record.name for record in initial.voters)
         self.non_voters: Mapping[str, MemberRecord] = {}
         self.peers = Peers()
         self.offers = Offers(version=0)
-        self.introductions = Introductions(process, seeds, own)
+        self.introductions = Introductions(process, initial.voters, initial.own)
         self.cluster = ClusterView()
-        self.removed_by: str | None = None
+        self.removed_by: str | None = None  # the peer that has reported this member's removal
         self._is_founder = any(it.name == process.name and it.disk_id == process.disk_id for it in log.agreed.members)
         self._is_named = False  # a peer's log lists this member as a voter, with its current disk
         self._newer: Introduction | None = None  # names newer members than the log of this member does
@@ -74,10 +67,7 @@ class Roster:
         if self.non_voters:
             outdated = [name for name in self.members if self.introductions.supports_non_voters(name) is False]
             self._disk_ids |= dict.fromkeys(self.non_voters, 0) | dict.fromkeys(outdated, -1)
-        self.quorum = len(self.members) // 2 + 1
         self.other_voters = tuple([name for name in self.members if name != own])
-        self.witnesses = frozenset(record.name for record in self.records if record.is_witness)
-        self.possible_successors = [name for name in self.other_voters if name not in self.witnesses]
         # Non-voters do not connect to each other.
         self.peers.set_names((*self.other_voters, *self.non_voters) if self.is_member else self.other_voters)
 
@@ -85,9 +75,9 @@ class Roster:
         """Adopt the newest non-voters from the log, and add this member if a peer reports it as a non-voter."""
         reported = self._newer.guests or () if self._newer is not None else ()
         records = (*self._log.non_voters(), *[record for record in reported if record.name == self.process.name])
-        guests = {record.name: record for record in records if record.name not in self.members}
-        if [*guests.items()] != [*self.non_voters.items()]:
-            self.non_voters = guests
+        non_voters = {record.name: record for record in records if record.name not in self.members}
+        if [*non_voters.items()] != [*self.non_voters.items()]:
+            self.non_voters = non_voters
 
     # This member
 
@@ -159,6 +149,21 @@ class Roster:
         return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
 
     # Other members
+
+    @property
+    def quorum(self) -> int:
+        """The number of voters that form a majority."""
+        return len(self.members) // 2 + 1
+
+    @property
+    def witnesses(self) -> frozenset[str]:
+        """The voters that never hold a group."""
+        return frozenset([record.name for record in self.records if record.is_witness])
+
+    @property
+    def possible_successors(self) -> list[str]:
+        """The other voters to which a leader may transfer its leadership."""
+        return [record.name for record in self.records if not record.is_witness and record.name != self.process.name]
 
     @property
     def agreed_voters(self) -> tuple[MemberRecord, ...]:
