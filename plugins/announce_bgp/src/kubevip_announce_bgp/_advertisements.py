@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 
 from kubevip import Cause
 from kubevip.errors import AnnounceError
-from kubevip_announce_bgp._config import BgpOptions, read_community
+from kubevip_announce_bgp._config import BgpOptions
 from kubevip_announce_bgp._protocol.table import Route
+from kubevip_netfilter.bgp_values import read_communities
 
 if TYPE_CHECKING:
     from kubevip import VirtualIP
@@ -34,6 +35,6 @@ def make_routes(vip: VirtualIP) -> list[Route]:
         prefix = str(ip_network((vip.address.packed, length), strict=False))
         preference = it.med, it.prepend, options.last_choice
         routes.append(
-            Route(prefix, [*map(read_community, it.communities)], it.local_preference, it.peers, "", *preference)
+            Route(prefix, [*read_communities(it.communities)], it.local_preference, it.peers, "", *preference)
         )
     return routes

@@ -1,4 +1,8 @@
-"""The settings of the announcers "bgp" and "route", and of the election "anycast"."""
+"""The settings of the announcers "bgp" and "route", and of the election "anycast".
+
+An announcer makes the network send a virtual IP's traffic to this node. An election decides which nodes hold the
+virtual IPs. A node is unfit if it cannot serve clients, for example because a health check fails.
+"""
 
 from __future__ import annotations
 
@@ -6,30 +10,18 @@ import enum
 import re
 from collections import Counter
 from collections.abc import Mapping
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Literal
 
 from attrs import field, frozen
 
 from kubevip import Duration, IPAddress, NodeName, Port, Secret
-
-#: RFC 2385 as Linux has it (TCP_MD5SIG_MAXKEYLEN).
-LONGEST_PASSWORD = 80
+from kubevip_netfilter import bgp_values
+from kubevip_netfilter.bgp_values import MAX_UINT32
 
 _MAX_PEERS = 64
-_MAX_COMMUNITIES = 64
-_LARGEST = (1 << 32) - 1
-_AS_TRANS = 23456  # RFC 6793: stands in for a 4-byte AS
-
-#: RFC 1997, RFC 7999, RFC 8326
-WELL_KNOWN_COMMUNITIES = {
-    "graceful-shutdown": "65535:0",
-    "blackhole": "65535:666",
-    "no-export": "65535:65281",
-    "no-advertise": "65535:65282",
-    "no-export-subconfed": "65535:65283",
-}
+_BFD_INTERVAL_SECONDS = tuple(it / 1000 for it in bgp_values.BFD_INTERVAL_MS)
 
 
 class Family(enum.Enum):
@@ -54,38 +46,26 @@ class RouteType(enum.Enum):
     BLACKHOLE = "blackhole"
 
 
-def read_community(text: str) -> str:
-    """Return a community as numbers: two for a standard one (RFC 1997), three for a large one (RFC 8092).
-
-    :raises ValueError: when it is neither.
-    """
-    numbers = WELL_KNOWN_COMMUNITIES.get(text, text).removeprefix("large:")
-    if re.fullmatch(r"[0-9]{1,10}(:[0-9]{1,10}){1,2}", numbers):
-        parts = [int(it) for it in numbers.split(":")]
-        if max(parts) <= (_LARGEST if len(parts) == 3 else 0xFFFF):
-            return ":".join(map(str, parts))
-    names = ", ".join(WELL_KNOWN_COMMUNITIES)
-    raise ValueError(f'expected "65000:100" (each at most 65535), "65000:1:2" or one of {names}, got "{text[:40]}"')
-
-
 def _check_communities(_: object, __: object, communities: tuple[str, ...]) -> None:
-    if len(communities) > _MAX_COMMUNITIES:
-        raise ValueError(f"expected at most {_MAX_COMMUNITIES} communities, got {len(communities)}")
-    for community in communities:
-        read_community(community)
+    bgp_values.read_communities(communities)
 
 
 def _check_asn(_: object, __: object, asn: Any) -> None:  # Any: the fields take other types, too
-    if isinstance(asn, int) and (not 0 < asn <= _LARGEST or asn == _AS_TRANS):
-        raise ValueError(f"expected the number of an AS (1 to {_LARGEST}, but not {_AS_TRANS}), got {asn}")
+    if isinstance(asn, int):
+        bgp_values.read_asn(asn)
 
 
 def _check_router_id(_: object, __: object, address: IPv4Address | None) -> None:
-    if address is not None and address.is_unspecified:
-        raise ValueError("0.0.0.0 is no router ID; leave it out")
+    if address is not None:
+        bgp_values.read_router_id(address)
 
 
-def _check_range(key: str, value: float | None, low: float, high: float, unit: str = "") -> None:
+def _check_password(_: object, __: object, password: str) -> None:
+    bgp_values.check_password(password)
+
+
+def _check_range(key: str, value: float | None, limits: tuple[float, ...], unit: str = "") -> None:
+    low, high = limits
     if value is not None and not low <= value <= high:
         raise ValueError(f"{key}: {value:.10g}{unit} is not between {low:.10g}{unit} and {high:.10g}{unit}")
 
@@ -117,10 +97,10 @@ class BfdConfig:
     """
 
     def __attrs_post_init__(self) -> None:
-        _check_range("interval", self.interval, 0.01, 60, " s")
-        _check_range("receiveInterval", self.receive_interval, 0.01, 60, " s")
-        _check_range("multiplier", self.multiplier, 2, 255)
-        _check_range("minimumTtl", self.minimum_ttl, 1, 255)
+        _check_range("interval", self.interval, _BFD_INTERVAL_SECONDS, " s")
+        _check_range("receiveInterval", self.receive_interval, _BFD_INTERVAL_SECONDS, " s")
+        _check_range("multiplier", self.multiplier, bgp_values.BFD_MULTIPLIER)
+        _check_range("minimumTtl", self.minimum_ttl, bgp_values.BFD_MINIMUM_TTL)
 
 
 @frozen(kw_only=True)
@@ -169,7 +149,7 @@ class PeerConfig:
     node's address in the session. For the other family, it is an address of the same interface. If that interface has
     no IPv4 address, IPv4 routes get the IPv6 next hop (RFC 8950).
     """
-    password: Secret = field(default="", repr=False)
+    password: Secret = field(default="", repr=False, validator=_check_password)
     """The password that protects the session with TCP MD5 (RFC 2385), at most 80 bytes. By default the session has no
     password.
     """
@@ -209,14 +189,9 @@ class PeerConfig:
             raise ValueError("a peer needs an address, or an interface if it is unnumbered")
         if not re.fullmatch(r"[A-Za-z0-9_.@-]{0,15}", self.interface):
             raise ValueError(f'interface: expected the name of a network device, got "{self.interface[:40]}"')
-        addresses: list[IPAddress | None] = [self.address, self.source, *self.next_hops]
-        for address in [it for it in addresses if it is not None]:
-            if (
-                address.is_unspecified
-                or address.is_multicast
-                or (isinstance(address, IPv6Address) and address.scope_id)
-            ):
-                raise ValueError(f"{address} is no plain address of a machine; name a device as interface")
+        for address in (self.address, self.source, *self.next_hops):
+            if address is not None:
+                bgp_values.check_address(address)
         if self.is_link_local and not self.interface:
             raise ValueError(f"address: {self.address} is link-local, so also set interface")
         if self.is_link_local and (self.passive or self.multihop):
@@ -227,11 +202,9 @@ class PeerConfig:
             raise ValueError("nextHops: list one address for each family at most")
         if self.password and self.password_file is not None:
             raise ValueError("set password or passwordFile, not both")
-        if len(self.password.encode()) > LONGEST_PASSWORD:
-            raise ValueError(f"password: it is longer than {LONGEST_PASSWORD} bytes")
-        _check_range("multihop", self.multihop, 1, 255)
-        _check_range("holdTime", self.hold_time, 3, 65535, " s")
-        _check_range("gracefulRestart", self.graceful_restart, 1, 4095, " s")
+        _check_range("multihop", self.multihop, bgp_values.MULTIHOP)
+        _check_range("holdTime", self.hold_time, bgp_values.HOLD_SECONDS, " s")
+        _check_range("gracefulRestart", self.graceful_restart, (1, 4095), " s")
 
     @property
     def title(self) -> str:
@@ -300,11 +273,12 @@ class BgpConfig:
     """
 
     def __attrs_post_init__(self) -> None:
-        _check_range("watchdog", self.watchdog, 0.5, 600, " s")
+        _check_range("watchdog", self.watchdog, (0.5, 600), " s")
         if self.asn is None and any(it.local_asn is None for it in self.peers):
             raise ValueError("asn: name the AS of the nodes, such as 65001")
         for_all = Counter(it.title for it in self.peers if not it.nodes and not it.node_selector)
-        if twice := [name for name, count in for_all.items() if count > 1]:
+        twice = [name for name, count in for_all.items() if count > 1]
+        if twice:
             raise ValueError(f"peers: two are called {twice[0]!r}; give each a name of its own")
         if len(for_all) > _MAX_PEERS:
             raise ValueError(f"peers: a node has at most {_MAX_PEERS}, and these are {len(for_all)}")
@@ -369,10 +343,10 @@ class Advertisement:
     """
 
     def __attrs_post_init__(self) -> None:
-        _check_range("localPreference", self.local_preference, 0, _LARGEST)
-        _check_range("med", self.med, 0, _LARGEST >> 2)  # better than any demoted route's
-        _check_range("prepend", self.prepend, 0, 10)
-        _check_range("aggregationLength", self.aggregation_length, 1, 128)
+        _check_range("localPreference", self.local_preference, (0, MAX_UINT32))
+        _check_range("med", self.med, (0, MAX_UINT32 >> 2))  # better than any demoted route's
+        _check_range("prepend", self.prepend, (0, 10))
+        _check_range("aggregationLength", self.aggregation_length, (1, 128))
 
 
 @frozen(kw_only=True)
@@ -423,10 +397,10 @@ class RouteConfig:
     """
 
     def __attrs_post_init__(self) -> None:
-        _check_range("table", self.table, 1, _LARGEST)
-        _check_range("protocol", self.protocol, 5, 255)  # lower ones are the kernel's and the administrator's
-        _check_range("metric", self.metric, 1, _LARGEST)
-        _check_range("watchdog", self.watchdog, 0.5, 600, " s")
+        _check_range("table", self.table, (1, MAX_UINT32))
+        _check_range("protocol", self.protocol, (5, 255))  # lower ones are the kernel's and the administrator's
+        _check_range("metric", self.metric, (1, MAX_UINT32))
+        _check_range("watchdog", self.watchdog, (0.5, 600), " s")
 
 
 @frozen(kw_only=True)
@@ -449,5 +423,5 @@ class AnycastConfig:
     """How long the routes and addresses of a node stay if kubevip's control process hangs, from `200ms` to `10m`."""
 
     def __attrs_post_init__(self) -> None:
-        _check_range("linger", self.linger, 0, 600, " s")
-        _check_range("lease", self.lease, 0.2, 600, " s")
+        _check_range("linger", self.linger, (0, 600), " s")
+        _check_range("lease", self.lease, (0.2, 600), " s")

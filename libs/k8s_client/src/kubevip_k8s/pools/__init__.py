@@ -17,7 +17,6 @@ existing one of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-gl
 addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """
 
-from kubevip_k8s.pools._bgp import read_peer_address
 from kubevip_k8s.pools._legacy import convert_legacy, load_yaml
 from kubevip_k8s.pools._metallb import METALLB
 from kubevip_k8s.pools._pools import GLOBAL, Advertisement, Peer, Pool, Pools, Route
@@ -45,6 +44,7 @@ from kubevip_k8s.pools._services import (
     leased_address,
 )
 from kubevip_k8s.pools._spec import LastValid
+from kubevip_netfilter.bgp_values import read_peer_address
 
 __all__ = [
     "ALLOCATED",

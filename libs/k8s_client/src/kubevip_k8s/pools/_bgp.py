@@ -1,28 +1,24 @@
-"""Reads MetalLB's BGPPeer, BFDProfile and BGPAdvertisement.
+"""Reads MetalLB's BGPPeer, BFDProfile and BGPAdvertisement, and translates them into settings of kubevip's BGP plugin.
 
-Each value is checked as the announcer `bgp` checks it: a section that the announcer refuses would end all BGP sessions.
+Each value is checked here with the plugin's own checks, because settings that the plugin refuses would end all BGP
+sessions. A `Spec` is the `spec` of one object, with methods that read its fields and name a field that is invalid.
 """
 
 from __future__ import annotations
 
 import base64
 import re
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip_k8s.pools._named import read_interface
 from kubevip_k8s.pools._pools import Peer, Route
+from kubevip_netfilter import bgp_values
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kubevip import IPAddress
     from kubevip_k8s.pools._spec import Spec
 
-_LARGEST = 2**32 - 1
-_AS_TRANS = 23456
-_LONGEST_PASSWORD = 80
-_MAX_COMMUNITIES = 64
 #: MetalLB's defaults: the hold time of its own speaker, and FRR's restart time and multihop.
 _HOLD_SECONDS = 90
 _RESTART_SECONDS = 120
@@ -37,11 +33,11 @@ def read_bfd_profile(spec: Spec) -> Mapping[str, object]:
     :raises InvalidField: when a field is invalid.
     """
     return {
-        "interval": f"{spec.number('transmitInterval', 10, 60000, default=300)}ms",
-        "receiveInterval": f"{spec.number('receiveInterval', 10, 60000, default=300)}ms",
-        "multiplier": spec.number("detectMultiplier", 2, 255, default=3),
+        "interval": f"{spec.number('transmitInterval', *bgp_values.BFD_INTERVAL_MS, default=300)}ms",
+        "receiveInterval": f"{spec.number('receiveInterval', *bgp_values.BFD_INTERVAL_MS, default=300)}ms",
+        "multiplier": spec.number("detectMultiplier", *bgp_values.BFD_MULTIPLIER, default=3),
         "passive": spec.flag("passiveMode"),
-        "minimumTtl": spec.number("minimumTtl", 1, 254, default=1),
+        "minimumTtl": spec.number("minimumTtl", *bgp_values.BFD_MINIMUM_TTL, default=1),
     }
 
 
@@ -60,16 +56,21 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
         "port": spec.number("peerPort", 1, 65535, default=179),
         "holdTime": f"{_read_hold_seconds(spec)}s",
     }
-    if text := spec.text("routerID"):
-        if spec.convert("routerID", text, read_peer_address).version != 4:
-            raise spec.refuse("routerID", "expected an IPv4 address")
-        section["routerId"] = text
-    if password := _read_password(spec, secrets):
+
+    router_id = spec.text("routerID")
+    if router_id:
+        section["routerId"] = str(spec.convert("routerID", router_id, bgp_values.read_router_id))
+
+    password = _read_password(spec, secrets)
+    if password:
         section["password"] = password
-    if profile := spec.text("bfdProfile"):
+
+    profile = spec.text("bfdProfile")
+    if profile:
         if profile not in profiles:
             raise spec.refuse("bfdProfile", f'there is no BFDProfile "{profile[:80]}"')
         section["bfd"] = profiles[profile]
+
     if spec.flag("enableGracefulRestart"):
         section["gracefulRestart"] = f"{_RESTART_SECONDS}s"
     if spec.flag("dualStackAddressFamily"):
@@ -80,52 +81,36 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
 
 def _read_connection(spec: Spec) -> dict[str, object]:
     """Return the keys that say how the router is reached."""
-    way: dict[str, object] = {}
+    keys: dict[str, object] = {}
     for name in ("vrf", "interface"):
-        if text := spec.text(name):
-            way["interface"] = spec.convert(name, text, read_interface)
-    version = 6
+        interface = spec.text(name)
+        if interface:
+            keys["interface"] = spec.convert(name, interface, read_interface)
+
+    version = 6  # an unnumbered session runs between link-local IPv6 addresses
     if not spec.text("interface"):
-        address = spec.convert("peerAddress", spec.text("peerAddress"), read_peer_address)
-        way["address"] = str(address)
+        address = spec.convert("peerAddress", spec.text("peerAddress"), bgp_values.read_peer_address)
+        keys["address"] = str(address)
         version = address.version
         if spec.flag("ebgpMultiHop"):
-            way["multihop"] = _MULTIHOP
-    if text := spec.text("sourceAddress"):
-        if spec.convert("sourceAddress", text, read_peer_address).version != version:
+            keys["multihop"] = _MULTIHOP
+
+    source = spec.text("sourceAddress")
+    if source:
+        if spec.convert("sourceAddress", source, bgp_values.read_peer_address).version != version:
             raise spec.refuse("sourceAddress", f"expected an IPv{version} address, as the peer has")
-        way["source"] = text
-    return way
-
-
-def read_peer_address(text: str) -> IPAddress:
-    """Return the address of either end of a BGP session.
-
-    :raises ValueError: when the announcer would refuse it; the message is for people.
-    """
-    try:
-        address = ip_address(text)
-    except ValueError:
-        raise ValueError(f"expected an address, got {text[:60]!r}") from None
-    if (
-        address.is_unspecified
-        or address.is_multicast
-        or "%" in text
-        or (address.version == 6 and address.is_link_local)
-    ):
-        raise ValueError(f"{text[:60]} is no plain address of a machine")
-    return address
+        keys["source"] = source
+    return keys
 
 
 def _read_asn(spec: Spec, name: str, *, default: int = 0) -> int:
-    asn = spec.number(name, 1, _LARGEST, default=default)
-    if asn in (0, _AS_TRANS):
-        raise spec.refuse(name, "expected the number of an AS, such as 65000")
-    return asn
+    number = spec.number(name, 1, bgp_values.MAX_UINT32, default=default)
+    return spec.convert(name, number, bgp_values.read_asn)
 
 
 def _read_dynamic_asn(spec: Spec) -> str:
-    if (text := spec.text("dynamicASN")) not in ("", "internal", "external"):
+    text = spec.text("dynamicASN")
+    if text not in ("", "internal", "external"):
         raise spec.refuse("dynamicASN", "expected internal or external")
     return text
 
@@ -133,8 +118,9 @@ def _read_dynamic_asn(spec: Spec) -> str:
 def _read_hold_seconds(spec: Spec) -> int:
     hold, keepalive = (spec.convert(it, spec.text(it), _read_seconds) for it in ("holdTime", "keepaliveTime"))
     seconds = round(hold or 3 * keepalive or _HOLD_SECONDS)
-    if not 3 <= seconds <= 65535:
-        raise spec.refuse("holdTime", f"expected 3s to 65535s, got {seconds}s")
+    minimum, maximum = bgp_values.HOLD_SECONDS
+    if not minimum <= seconds <= maximum:
+        raise spec.refuse("holdTime", f"expected {minimum}s to {maximum}s, got {seconds}s")
     if keepalive and round(3 * keepalive) != seconds:
         spec.report("keepaliveTime", "has no effect in kubevip: keepalives take a third of holdTime")
     return seconds
@@ -151,15 +137,15 @@ def _read_password(spec: Spec, secrets: Mapping[str, str]) -> str:
     reference.text("namespace")  # MetalLB, too, reads only its own
     name = "password"
     password = spec.text("password")
-    if secret := reference.text("name"):
+    secret = reference.text("name")
+    if secret:
         name = "passwordSecret"
         try:
             password = base64.b64decode(secrets[secret], validate=True).decode()
         except (KeyError, ValueError):
             message = f'found no Secret "{secret[:80]}" of the type kubernetes.io/basic-auth with the key password'
             raise spec.refuse(name, message) from None
-    if len(password.encode(errors="replace")) > _LONGEST_PASSWORD:
-        raise spec.refuse(name, f"the password is longer than {_LONGEST_PASSWORD} bytes")
+    spec.convert(name, password, bgp_values.check_password)
     return password
 
 
@@ -169,26 +155,13 @@ def read_route(spec: Spec, aliases: Mapping[str, str]) -> Route:
     :param aliases: the communities that have names.
     :raises InvalidField: when a field is invalid.
     """
-    communities = [
-        spec.convert("communities", aliases.get(it, it), _read_community) for it in spec.texts("communities")
-    ]
-    if len(communities) > _MAX_COMMUNITIES:
-        raise spec.refuse("communities", f"expected at most {_MAX_COMMUNITIES}, got {len(communities)}")
+    communities = [aliases.get(it, it) for it in spec.texts("communities")]
     return Route(
-        communities=tuple(communities),
-        local_preference=spec.number("localPref", 0, _LARGEST),
+        communities=spec.convert("communities", communities, bgp_values.read_communities),
+        local_preference=spec.number("localPref", 0, bgp_values.MAX_UINT32),
         lengths=(
             spec.number("aggregationLength", 1, 32, default=32),
             spec.number("aggregationLengthV6", 1, 128, default=128),
         ),
         peers=spec.texts("peers"),
     )
-
-
-def _read_community(text: str) -> str:
-    numbers = text.removeprefix("large:")
-    count, largest = (2, 0xFFFF) if numbers == text else (3, _LARGEST)
-    parts = numbers.split(":")
-    if len(parts) != count or not all(re.fullmatch("[0-9]{1,10}", it) and int(it) <= largest for it in parts):
-        raise ValueError(f'expected 65000:100, large:65000:1:2, or a name from a Community, got "{text[:60]}"')
-    return numbers

@@ -16,11 +16,11 @@ from kubevip import Health, Level, in_background
 from kubevip.errors import AnnounceError
 from kubevip.status import ProblemDetail, problems_of
 from kubevip_announce_bgp._advertisements import make_routes
-from kubevip_announce_bgp._config import read_community
 from kubevip_announce_bgp._control.announcer import RouteAnnouncer
 from kubevip_announce_bgp._control.peers import find_neighbour, make_session, read_password, try_to_listen
 from kubevip_announce_bgp._control.process import WorkerProcess
 from kubevip_announce_bgp._protocol.session import family_of, read_session, write_session
+from kubevip_netfilter.bgp_values import read_communities
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
@@ -278,7 +278,7 @@ class BgpAnnouncer(RouteAnnouncer):
             "do": "configure",
             "sessions": [*map(write_session, sessions)],
             "former_names": {name: it.former_name for name, it in self._peers.items() if it.former_name},
-            "communities": [*map(read_community, self._config.communities)],
+            "communities": [*read_communities(self._config.communities)],
             "watchdog_seconds": self.watchdog_seconds,
             "is_starting": self._is_starting or self._is_sending_state,
         }

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from anyio import move_on_after, sleep, wait_readable
 
 from kubevip.errors import AnnounceError
-from kubevip_announce_bgp._config import LONGEST_PASSWORD
 from kubevip_announce_bgp._protocol.bfd import BfdSettings
 from kubevip_announce_bgp._protocol.session import Session
+from kubevip_netfilter.bgp_values import MAX_PASSWORD_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,11 +45,11 @@ def read_password(peer: PeerConfig) -> str:
     if peer.password_file is not None:
         try:
             with peer.password_file.open("rb") as file:
-                password = file.read(LONGEST_PASSWORD + 3).rstrip(b"\r\n")
+                password = file.read(MAX_PASSWORD_BYTES + 3).rstrip(b"\r\n")
         except OSError as error:
             raise AnnounceError(f"{peer.password_file} cannot be read: {error.strerror}") from error
-        if not 0 < len(password) <= LONGEST_PASSWORD:
-            raise AnnounceError(f"{peer.password_file} must hold a password of 1 to {LONGEST_PASSWORD} bytes")
+        if not 0 < len(password) <= MAX_PASSWORD_BYTES:
+            raise AnnounceError(f"{peer.password_file} must hold a password of 1 to {MAX_PASSWORD_BYTES} bytes")
     return base64.b64encode(password).decode()
 
 

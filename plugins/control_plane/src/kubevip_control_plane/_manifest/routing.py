@@ -1,15 +1,23 @@
-"""The options `--bgp-...` of `kubevip manifest`, and the announcer's section that they become."""
+"""Reads the options `--bgp-...` of `kubevip manifest`, and turns them into the manifest's BGP settings.
+
+These settings configure the announcer `bgp`, the plugin that advertises a node's virtual IPs to routers.
+"""
 
 from __future__ import annotations
 
 import re
-from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import frozen
 
+from kubevip_netfilter import bgp_values
+
 if TYPE_CHECKING:
     import argparse
+    from collections.abc import Callable
+
+GivenT = TypeVar("GivenT")
+ReadT = TypeVar("ReadT")
 
 #: Where the container finds the password, of a Secret or of a file of the node.
 PASSWORD_DIRECTORY = "/etc/kubevip-bgp"
@@ -23,7 +31,7 @@ _FLAGS: dict[str, dict[str, object]] = {
     "dual": {"families": ["ipv4", "ipv6"]},
     "passive": {"passive": True},
 }
-_RANGES = {"multihop": (1, 255), "port": (1, 65535), "hold": (3, 65535)}
+_RANGES = {"multihop": bgp_values.MULTIHOP, "port": (1, 65535), "hold": bgp_values.HOLD_SECONDS}
 
 
 @frozen(kw_only=True)
@@ -100,14 +108,20 @@ def read_routing(args: argparse.Namespace) -> Routing | None:
     ):
         if key in given and not re.fullmatch(pattern, given[key], re.ASCII):
             raise ValueError(f"--{key.replace('_', '-')}: expected {expected}, got {given[key]!r}")
+
     peers = tuple(map(_read_peer, given.get("bgp_peer", ())))
     for_all = [it.get("address") or it["interface"] for it in peers if not {"nodes", "nodeSelector"} & it.keys()]
-    if twice := [it for at, it in enumerate(for_all) if it in for_all[:at]]:
+    twice = [it for at, it in enumerate(for_all) if it in for_all[:at]]
+    if twice:
         raise ValueError(f"--bgp-peer: {twice[0]} is given twice; leave one out")
+
+    asn = _read("--bgp-as", bgp_values.read_asn, given["bgp_as"])
+    communities = tuple(given.get("bgp_community", ()))
+    _read("--bgp-community", bgp_values.read_communities, communities)  # the manifest keeps the user's spelling
     return Routing(
-        asn=_read_asn("--bgp-as", given["bgp_as"]),
+        asn=asn,
         peers=peers,
-        communities=tuple(map(_read_community, given.get("bgp_community", ()))),
+        communities=communities,
         secret=given.get("bgp_secret"),
         password_file=given.get("bgp_password_file"),
         annotations=given.get("bgp_annotations"),
@@ -115,6 +129,7 @@ def read_routing(args: argparse.Namespace) -> Routing | None:
 
 
 def _read_peer(text: str) -> dict[str, Any]:
+    """Return the settings of one peer from the value of `--bgp-peer`."""
     first, *options = text.split(",")
     router, _, asn = first.partition("=")
     peer: dict[str, Any] = {}
@@ -124,7 +139,8 @@ def _read_peer(text: str) -> dict[str, Any]:
         peer["address"] = _read_address(router)
     else:
         raise ValueError(f"--bgp-peer: {_EXPECTED}, got {text!r}")
-    peer["asn"] = asn if asn in ("internal", "external") else _read_asn("--bgp-peer", asn)
+    peer["asn"] = asn if asn in ("internal", "external") else _read("--bgp-peer", bgp_values.read_asn, asn)
+
     for option in options:
         match option.split("=", 2):
             case [flag] if flag in _FLAGS:
@@ -142,6 +158,7 @@ def _read_peer(text: str) -> dict[str, Any]:
                 peer.setdefault("nodeSelector", {})[key] = value
             case _:
                 raise ValueError(f"--bgp-peer: there is no option {option!r} (options: {_OPTIONS})")
+
     if "interface" in peer and {"passive", "multihop"} & peer.keys():
         raise ValueError(f"--bgp-peer: {router} is unnumbered, and can be neither passive nor multihop")
     if "source" in peer and (":" in peer["source"]) != (":" in peer.get("address", ":")):
@@ -150,26 +167,12 @@ def _read_peer(text: str) -> dict[str, Any]:
 
 
 def _read_address(text: str) -> str:
+    return str(_read("--bgp-peer", bgp_values.read_peer_address, text))
+
+
+def _read(option: str, read: Callable[[GivenT], ReadT], value: GivenT) -> ReadT:
+    """Return `read(value)`, and add the option's name to its error."""
     try:
-        address = ip_address(text)
-    except ValueError:
-        raise ValueError(f"--bgp-peer: expected an IPv4 or IPv6 address, got {text!r}") from None
-    if address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local):
-        raise ValueError(
-            f"--bgp-peer: {text} is no plain address of a machine; name an unnumbered peer by its interface"
-        )
-    return str(address)
-
-
-def _read_asn(option: str, text: str) -> int:
-    if not text.isdecimal() or not 0 < int(text) < 1 << 32 or int(text) == 23456:
-        raise ValueError(f"{option}: expected the number of an AS, such as 65001, got {text!r}")
-    return int(text)
-
-
-def _read_community(text: str) -> str:
-    parts = text.split(":")
-    limit = {2: 1 << 16, 3: 1 << 32}.get(len(parts), 0)
-    if text != "no-export" and not all(it.isascii() and it.isdecimal() and int(it) < limit for it in parts):
-        raise ValueError(f"--bgp-community: expected 65000:100, 65000:1:2 or no-export, got {text!r}")
-    return text
+        return read(value)
+    except ValueError as error:
+        raise ValueError(f"{option}: {error}") from None
