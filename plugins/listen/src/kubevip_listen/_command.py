@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import asdict
 
 from kubevip.errors import KubevipError
+from kubevip.status import aligned
 from kubevip_listen._capture import capture
 from kubevip_listen._frames import find_device, read_capture, read_frame, writing_capture
 from kubevip_listen._segment import Segment
@@ -101,7 +102,5 @@ def _align(heading: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator
     """Yield a blank line and a table with aligned columns, or nothing if there are no rows."""
     if not rows:
         return
-    table = [[str(cell) for cell in row] for row in (heading, *rows)]
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for row in [[""] * len(heading), *table]:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+    yield ""
+    yield from aligned([heading, *([str(cell) for cell in row] for row in rows)])

@@ -1,4 +1,8 @@
-"""`kubevip pools`: asks the API server, not the daemon, so that it works wherever there is a kubeconfig."""
+"""Runs `kubevip pools`, which shows the address pools of a cluster and the Services that have their addresses.
+
+The command asks the API server, not the daemon, so it works wherever there is a kubeconfig. A `Claim` is what one
+Service asks for.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from anyio import create_task_group, move_on_after, run, sleep
 from attrs import evolve
 
 from kubevip.errors import KubevipError
+from kubevip.status import aligned
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._allocation.claim import show_addresses
 from kubevip_cloud_provider._allocation.overview import Overview, overview
@@ -23,7 +28,7 @@ from kubevip_k8s.pools import CONFIG_MAPS, NAMESPACE
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
 
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_cloud_provider._allocation.overview import Use
@@ -147,7 +152,7 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
     """Yield the overview as lines for people; `config_maps` names the ConfigMaps of the pools."""
     if found.pools:
         pools = [(it.pool.key, str(it.taken), _size(it.size), _ranges(it.pool)) for it in found.pools]
-        yield from _table(("POOL", "USED", "OF", "ADDRESSES"), pools)
+        yield from aligned([("POOL", "USED", "OF", "ADDRESSES"), *pools])
     else:
         yield f"There are no pools: add cidr-global, or cidr-NAMESPACE, to the ConfigMap {config_maps}."
     uses = [(it.pool.key, use) for it in found.pools for use in it.uses]
@@ -155,20 +160,20 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
     if uses:
         yield ""
         services = [(str(use.address), use.claim.name, key, ", ".join(_ports(use.claim))) for key, use in uses]
-        yield from _table(("ADDRESS", "SERVICE", "POOL", "PORTS"), services)
+        yield from aligned([("ADDRESS", "SERVICE", "POOL", "PORTS"), *services])
     if found.others:
         yield ""
-        yield from _table(("ADDRESS", "IN USE BY"), [(str(address), user) for address, user in found.others])
+        yield from aligned([("ADDRESS", "IN USE BY"), *((str(address), user) for address, user in found.others)])
     if found.waiting:
         yield ""
-        yield from _table(("WAITING", "REASON"), [(claim.name, why) for claim, why in found.waiting])
+        yield from aligned([("WAITING", "REASON"), *((claim.name, why) for claim, why in found.waiting)])
     if found.changes:
         yield ""
         changes = [
             (it.claim.name, show_addresses(it.claim.current), show_addresses(it.addresses) or "none", it.reason)
             for it in found.changes
         ]
-        yield from _table(("WOULD CHANGE", "FROM", "TO", "REASON"), changes)
+        yield from aligned([("WOULD CHANGE", "FROM", "TO", "REASON"), *changes])
     elif inherited := {use.claim.key for _, use in uses if use.claim.inherited}:
         yield ""
         yield f"Services with an address of another load balancer: {len(inherited)}. Each keeps its address."
@@ -182,12 +187,6 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
 
 def _ranges(pool: Pool) -> str:
     return ", ".join(map(str, pool.usable)) or "none"
-
-
-def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> Iterator[str]:
-    widths = [max(len(row[at]) for row in (head, *rows)) for at in range(len(head))]
-    for row in (head, *rows):
-        yield "  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip()
 
 
 def _size(size: int) -> str:
