@@ -1,48 +1,31 @@
-"""The agent "cloud-provider", which gives Services their addresses; `kubevip pools` and `kubevip uninstall`."""
+"""The entry module of the agent "cloud-provider", and of the commands `kubevip pools` and `kubevip uninstall`.
+
+An agent is a background task of the daemon. This agent gives Services their addresses, and runs on one elected node.
+A configuration source of the same name starts the agent when there is no configuration file.
+"""
 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
-from kubevip import (
-    AgentItem,
-    Command,
-    Description,
-    Desired,
-    Group,
-    Instance,
-    Kind,
-    Place,
-    Places,
-    Provider,
-    Section,
-    StaticSource,
-    hookimpl,
-)
+from kubevip import AgentItem, Command, Description, Desired, Group, Instance, Kind, Provider, Section, hookimpl
 from kubevip_cloud_provider._config import CloudProviderConfig
-from kubevip_k8s.options import pools_from_environment
+from kubevip_k8s.agent_source import PLACES, make_agent_source, read_environment
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import AsyncGenerator, Iterable, Mapping
+    from collections.abc import AsyncGenerator, Iterable
 
     from kubevip import AgentProvider, Host, Outlook, SourceProvider
-    from kubevip.abc import Agent, ConfigSource
+    from kubevip.abc import Agent
     from kubevip.control import Client
 
-#: The name of the agent, its group and its election; also of the providers of the agent and the source.
+#: The name of the agent and of the source. The agent's group and the group's election have this name, too.
 NAME = "cloud-provider"
-#: The Lease of the source `k8s`, in the namespace of the pools: so the first Service need not wait for a new one.
+#: The source `k8s` uses the same Lease, so the first Service does not have to wait for another election.
 LEASE = "plndr-svcs-lock"
-
-PLACES = Places(root=Place(file="environment"))
-
-
-def from_environment(environment: Mapping[str, str]) -> Section | None:
-    """Return the section that stands for KUBECONFIG where there is no configuration file; None without that."""
-    keys = pools_from_environment(environment)
-    return None if keys is None else Section(provider=NAME, data=keys, places=PLACES)
 
 
 def desired(config: CloudProviderConfig) -> Desired:
@@ -76,12 +59,6 @@ def describe_cloud_provider(config: CloudProviderConfig, outlook: Outlook) -> De
     if config.metallb is not None:
         where += f", and from MetalLB's in namespace {config.metallb}"
     return Description(lines=(f"gives Services of type LoadBalancer addresses from {where}",))
-
-
-@asynccontextmanager
-async def open_stand_in(config: CloudProviderConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Make the source that runs the agent where there is no file."""
-    yield StaticSource(desired(config))
 
 
 def configure_pools(parser: argparse.ArgumentParser) -> None:
@@ -121,15 +98,11 @@ CLOUD_PROVIDER = Provider(
     variables={"--kubeconfig": "KUBECONFIG"},
 )
 
-STAND_IN = Provider(
-    name=NAME,
+SOURCE = make_agent_source(
+    CLOUD_PROVIDER,
     summary="Run the agent cloud-provider on one node, where there is no configuration file",
-    config=CloudProviderConfig,
-    open=open_stand_in,
-    describe=describe_cloud_provider,
-    default=from_environment,
-    foresee=desired,
-    variables={"--kubeconfig": "KUBECONFIG"},
+    default=partial(read_environment, NAME),
+    desired=desired,
 )
 
 POOLS = Command(
@@ -156,7 +129,7 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
     """Provide the source that runs the agent without a file."""
-    yield STAND_IN
+    yield SOURCE
 
 
 @hookimpl

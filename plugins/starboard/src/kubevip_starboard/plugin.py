@@ -1,4 +1,8 @@
-"""The agent "starboard", which makes load balancer traffic bypass kube-proxy."""
+"""The entry module of the agent "starboard", which makes load balancer traffic bypass kube-proxy.
+
+An agent is a background task of the daemon. This module also provides a configuration source of the same name, which
+starts the agent when there is no configuration file.
+"""
 
 from __future__ import annotations
 
@@ -6,30 +10,17 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import (
-    AgentItem,
-    Description,
-    Desired,
-    Instance,
-    Kind,
-    Place,
-    Places,
-    Provider,
-    Section,
-    StaticSource,
-    hookimpl,
-)
-from kubevip_k8s.options import pools_from_environment
+from kubevip import AgentItem, Description, Desired, Instance, Kind, Provider, Section, hookimpl
+from kubevip_k8s.agent_source import PLACES, make_agent_source, read_environment
 from kubevip_starboard._config import BackendKind, StarboardConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 
     from kubevip import AgentProvider, Host, Outlook, SourceProvider
-    from kubevip.abc import Agent, ConfigSource
+    from kubevip.abc import Agent
 
 NAME = "starboard"
-PLACES = Places(root=Place(file="environment"))
 
 
 def from_environment(environment: Mapping[str, str]) -> Section | None:
@@ -38,11 +29,10 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
     Return None if KUBECONFIG is unset. Also return None if kubevip serves the cluster's Services without its own proxy,
     because kube-proxy then balances them and must see the packets.
     """
-    keys = pools_from_environment(environment)
     plugins = environment.get("KUBEVIP_PLUGINS", "").split(",")
-    if keys is None or ("k8s" in plugins and "tcp" not in plugins):
+    if "k8s" in plugins and "tcp" not in plugins:
         return None
-    return Section(provider=NAME, data=keys, places=PLACES)
+    return read_environment(NAME, environment)
 
 
 def desired(config: StarboardConfig) -> Desired:
@@ -86,12 +76,6 @@ def cleanup_starboard(instance: str, state_dir: Path) -> Sequence[str]:
         return ["rules of starboard for address pools"] if backend.remove() else []
 
 
-@asynccontextmanager
-async def open_stand_in(config: StarboardConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Open the configuration source that runs the agent when there is no configuration file."""
-    yield StaticSource(desired(config))
-
-
 STARBOARD = Provider(
     name=NAME,
     summary="Lead the traffic of Kubernetes load balancers past kube-proxy, to kubevip's listeners",
@@ -102,15 +86,11 @@ STARBOARD = Provider(
     variables={"--kubeconfig": "KUBECONFIG"},
 )
 
-STAND_IN = Provider(
-    name=NAME,
+SOURCE = make_agent_source(
+    STARBOARD,
     summary="Run the agent starboard where there is no configuration file",
-    config=StarboardConfig,
-    open=open_stand_in,
-    describe=describe_starboard,
     default=from_environment,
-    foresee=desired,
-    variables={"--kubeconfig": "KUBECONFIG"},
+    desired=desired,
 )
 
 
@@ -123,4 +103,4 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
     """Provide the source that runs the agent when there is no configuration file."""
-    yield STAND_IN
+    yield SOURCE
