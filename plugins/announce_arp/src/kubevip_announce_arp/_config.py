@@ -172,7 +172,8 @@ class VirtualRoute:
     """
     type: Literal["unicast", "blackhole", "unreachable", "prohibit"] = "unicast"
     """The type of the route, as in `ip route`. `unicast` forwards packets, and `blackhole` drops them silently.
-    `unreachable` and `prohibit` reject them with an ICMP error.
+    `unreachable` and `prohibit` reject them with an ICMP error. A `unicast` route needs `via`, `interface` or both. A
+    route of any other type cannot have these two keys.
     """
 
     def __attrs_post_init__(self) -> None:

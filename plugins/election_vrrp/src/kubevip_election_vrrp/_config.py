@@ -63,7 +63,8 @@ class RouterConfig:
     """
     group: GroupName = ""
     """The name of the group whose holder this router elects. You can leave this key out if the election has only one
-    group. Name the group for all routers or for none.
+    group. Name the group for all routers or for none. The routers of one group change their state together, like a sync
+    group in keepalived.
     """
     addresses: tuple[IPAddress, ...] = ()
     """The addresses that this router's advertisements list, at most 255. They must be all IPv4 or all IPv6. By default

@@ -52,7 +52,8 @@ class CheckConfig:
 
     command: Words = field(validator=_check_command)
     """The program and its arguments, as a list such as `[pg_isready, -q]`. No shell reads the command; for a pipe,
-    write `[sh, -c, "a | b"]`. If the command fails, kubevip shows the last line of its output as the reason.
+    write `[sh, -c, "a | b"]`. If the command fails, kubevip shows the last line of its output as the reason. Error
+    messages may repeat a command's arguments, so put a password into `environment` instead.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the command, such as `{PGUSER: postgres}`. The command inherits no variables from
@@ -81,6 +82,8 @@ class HookConfig:
     Set at least one command. Each command is a list of the program and its arguments, such as
     `[systemctl, start, dnsmasq]`, and no shell reads it. The commands run one at a time, in the order of the events. A
     failover never waits for a hook.
+
+    Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
     command: Words = field(default=(), validator=_check_command)
@@ -165,6 +168,8 @@ class AnnouncerConfig:
 
     Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads it. This
     announcer is not storage fencing, because a holder that crashes or freezes cannot run `after` in time.
+
+    Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
     before: Words = field(default=(), validator=_check_command)
