@@ -24,6 +24,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: make release TAG="$GITHUB_REF_NAME"
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file CHANGELOG.md dist/release/*
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/release/NOTES.md dist/release/*
         env:
           GH_TOKEN: ${{ github.token }}

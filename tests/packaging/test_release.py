@@ -28,6 +28,9 @@ CHROOT = ("unshare", "--user", "--map-root-user", "--root")
 #: No base image can be pulled in tests; test_containerfile.py carries out the image's steps.
 BUILDER = '#!/bin/sh\n[ "$1" != save ] || echo "$4" >"$3"\n'
 
+NOTES = "\n### Fixed\n\n- A fix of this version.\n"
+CHANGELOG = f"# Changelog\n\n## {VERSION}0\n\n- Newer.\n\n## {VERSION} (2030-01-01)\n{NOTES}\n## 7.8.8\n\n- Older.\n"
+
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(900)]
 
 
@@ -40,6 +43,7 @@ def release(offline, tmp_path_factory: pytest.TempPathFactory) -> Path:
     settings = copy / "core/src/kubevip/_version.py"
     text = re.sub(r'PROJECT_URL = ".*?"', f'PROJECT_URL = "{URL}"', settings.read_text())
     settings.write_text(re.sub(r'IMAGE_REGISTRY = ".*?"', f'IMAGE_REGISTRY = "{REGISTRY}"', text))
+    (copy / "CHANGELOG.md").write_text(CHANGELOG)
     (copy / "builder").write_text(BUILDER)
     (copy / "builder").chmod(0o755)
     # The shared environment has to read the copy's version.
@@ -59,6 +63,11 @@ def test_release_has_every_file_and_its_checksum(release: Path) -> None:
     assert {f"kubevip-{VERSION}.tgz", "kubevip-services.yaml", "kubevip.schema.json", "install"} <= names
     checked = run("sha256sum", "--check", "SHA256SUMS", cwd=release).stdout
     assert set(re.findall(r"(.*): OK", checked)) == names - {"SHA256SUMS"}
+
+
+def test_release_notes_describe_only_this_version(release: Path) -> None:
+    assert (release / "NOTES.md").read_text() == NOTES
+    assert "--notes-file dist/release/NOTES.md " in WORKFLOW.read_text()
 
 
 def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
@@ -169,6 +178,16 @@ def test_release_refuses_a_wrong_tag_or_a_foreign_folder(variables, said: str, t
         [ROOT / "tools/release", tmp_path], env=variables, capture_output=True, text=True, check=False
     )
     assert (done.returncode, said in done.stderr, (tmp_path / "mine").exists()) == (1, True, True)
+
+
+def test_release_refuses_a_version_without_notes(tmp_path: Path) -> None:
+    copy = copy_as_release(tmp_path / "copy", VERSION)
+    variables = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin"}
+    done = subprocess.run(
+        [copy / "tools/release", tmp_path / "release"], env=variables, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 1
+    assert f"CHANGELOG.md lists no changes for {VERSION}" in done.stderr
 
 
 def test_actionlint_accepts_the_workflow() -> None:
