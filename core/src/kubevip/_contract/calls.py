@@ -18,7 +18,7 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 
 from kubevip._contract.drained import DrainedBackends
 from kubevip._contract.machine import Machine
@@ -341,7 +341,8 @@ class Opening:
 
     `purpose` names the receiver: "load balancer 'web'". `protocol` is "tcp", "udp", or "vrrp", which has no port. Empty
     `sources` means any sender, empty `destinations` any address of the machine, and an empty `device` the interface of
-    those addresses. `is_translated` is true if a rule has changed the packets' destination (DNAT).
+    those addresses. `is_translated` is true if a rule has changed the packets' destination (DNAT). `senders`
+    tells the reader of `kubevip plan` who sends the packets, such as "Prometheus"; the default is the `sources`.
     """
 
     purpose: str
@@ -351,22 +352,37 @@ class Opening:
     destinations: tuple[IPAddress, ...] = ()
     device: str = ""
     is_translated: bool = False
+    senders: str = ""
+
+    def describe(self) -> str:
+        """Return the text that `kubevip plan` shows, such as "in 10000/tcp from 192.168.0.70"."""
+        packets = f"{self.port}/{self.protocol}" if self.port else self.protocol
+        senders = self.senders or " ".join(map(str, self.sources))
+        if senders:
+            return f"in {packets} from {senders}"
+        destinations = " ".join(map(str, self.destinations))
+        return f"in {packets} to {destinations or 'every address'}"
+
+
+def _describe_openings(description: Description) -> tuple[str, ...]:
+    return tuple(it.describe() for it in description.openings)
 
 
 @frozen(kw_only=True)
 class Description:
     """Describes what a provider would do with its configuration.
 
-    `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"), and
-    `openings` has the incoming ones as data. The path of a problem's place is relative to the provider's section.
+    `lines` are for `kubevip plan`. `openings` lists the incoming packets that the firewall has to allow. `firewall` is
+    the text about ports that `kubevip plan` shows. By default it describes the `openings`; set it to say more, for
+    example about outgoing connections. The path of a problem's place is relative to the provider's section.
     `holds_nothing` is set by an election in which this node only votes.
     """
 
     lines: tuple[str, ...] = ()
-    firewall: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = ()
     holds_nothing: bool = False
     openings: tuple[Opening, ...] = ()
+    firewall: tuple[str, ...] = Factory(_describe_openings, takes_self=True)
 
 
 @frozen(kw_only=True)

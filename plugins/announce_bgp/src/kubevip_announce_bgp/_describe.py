@@ -1,7 +1,12 @@
-"""Describes the providers' actions for `kubevip check` and `kubevip plan`, and warns of faults."""
+"""Tells `kubevip check` and `kubevip plan` what this plugin would do, and warns of settings that cause trouble.
+
+There is a function for each of the announcers "bgp" and "route", which advertise virtual IPs, and for the election
+"anycast". An `Outlook` has the facts that these functions need: the node's name, and the virtual IPs that it may hold.
+"""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kubevip import Description, Opening, Places, Severity
@@ -17,9 +22,12 @@ if TYPE_CHECKING:
     from kubevip import Outlook, Problem, VirtualIP
     from kubevip_announce_bgp._config import AnycastConfig, BgpConfig, PeerConfig, RouteConfig
 
-#: BFD that is faster raises false alarms on a busy machine.
+#: A shorter BFD interval causes false alarms on a busy machine.
 _SAFE_BFD_SECONDS = 0.05
 
+_BFD_PORT = 3784  # RFC 5881
+_MULTIHOP_BFD_PORT = 4784  # RFC 5883
+#: How many prefixes a line names before it only counts the rest.
 _NAMED_PREFIXES = 4
 
 
@@ -29,21 +37,26 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
     problems = [problem for peer in peers.values() for problem in _check_peer(peer, config.peers.index(peer))]
     prefixes: dict[str, list[str]] = {name: [] for name in peers}
     known = {it.title for it in config.peers}
-    groups = dict[str, str]()
+    groups = dict[str, str]()  # the group that announces each prefix
     for vip in outlook.vips:
         try:
             routes = make_routes(vip)
         except AnnounceError as error:
             problems.append(vip.places.problem(str(error), "announce"))
             continue
-        if unknown := [name for it in routes for name in it.peers if name not in known]:
+
+        unknown = [name for it in routes for name in it.peers if name not in known]
+        if unknown:
             message = f"there is no peer {unknown[0]!r} (peers: {', '.join(sorted(known)) or 'none'})"
             problems.append(vip.places.problem(message, "announce"))
             continue
-        if taken := [it.prefix for it in routes if groups.setdefault(it.prefix, vip.group) != vip.group]:
+
+        taken = [it.prefix for it in routes if groups.setdefault(it.prefix, vip.group) != vip.group]
+        if taken:
             message = f"group {groups[taken[0]]} announces {taken[0]} already; put all its addresses into one group"
             problems.append(vip.places.problem(message, "announce"))
             continue
+
         family = family_of(routes[0].prefix)
         sent = [(name, it.prefix) for it in routes for name in it.peers or peers]
         sent = [(name, prefix) for name, prefix in sent if name in peers and family in peers[name].carried]
@@ -52,9 +65,10 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
         if not sent:
             message = f"{outlook.node_name} has no peer for {family} routes, so it cannot hold {vip.name}"
             problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
+
     problems += _check_failover(config, outlook)
     lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
-    firewall = [rule for peer in peers.values() for rule in _find_firewall_rules(peer)]
+    firewall = [text for peer in peers.values() for text in _describe_ports(peer)]
     openings = [opening for peer in peers.values() for opening in _find_openings(peer)]
     return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems), openings=tuple(openings))
 
@@ -66,13 +80,12 @@ def describe_route(config: RouteConfig, outlook: Outlook) -> Description:
 
 
 def describe_anycast(config: AnycastConfig, outlook: Outlook) -> Description:
-    """Say that every fit node holds, and warn of an address that all of them would answer for on a segment."""
+    """Describe the election, and warn of an address that all nodes would answer for on one network segment."""
     effect = "stay with the worst preference" if config.when_unfit is WhenUnfit.DEMOTE else "are withdrawn"
     line = f"every fit node holds; an unfit node's routes {effect}; a drained one answers for {config.linger:g} s more"
     problems = [*filter(None, map(_check_interface, outlook.vips))]
-    if config.when_unfit is WhenUnfit.DEMOTE and (
-        vip := next((it for it in outlook.vips if "route" in it.announcers), None)
-    ):
+    vip = next((it for it in outlook.vips if "route" in it.announcers), None)
+    if config.when_unfit is WhenUnfit.DEMOTE and vip is not None:
         message = (
             f"a route in the kernel has no preference, so an unfit node keeps its clients of {vip.name}; "
             "set whenUnfit: withdraw"
@@ -123,7 +136,7 @@ def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:
 
 
 def _describe_peer(peer: PeerConfig) -> str:
-    facts = [str(peer.address or f"the neighbour on {peer.interface}"), f"AS {peer.asn}"]
+    facts = [_describe_router(peer), f"AS {peer.asn}"]
     if peer.password or peer.password_file is not None:
         facts.append("MD5")
     if peer.bfd is not None:
@@ -131,23 +144,27 @@ def _describe_peer(peer: PeerConfig) -> str:
     return f"{peer.title} ({', '.join(facts)})"
 
 
-def _find_firewall_rules(peer: PeerConfig) -> Iterator[str]:
-    router = peer.address or f"the neighbour on {peer.interface}"
-    yield f"in {peer.port}/tcp from {router}" if peer.passive else f"out {peer.port}/tcp to {router}"
-    if peer.bfd is not None:
-        yield f"in {_bfd_port(peer)}/udp from {router}"
+def _describe_ports(peer: PeerConfig) -> Iterator[str]:
+    """Yield the text about a peer's ports. An `Opening` cannot describe the outgoing BGP connection."""
+    if not peer.passive:
+        yield f"out {peer.port}/tcp to {_describe_router(peer)}"
+    for opening in _find_openings(peer):
+        yield opening.describe()
 
 
 def _find_openings(peer: PeerConfig) -> Iterator[Opening]:
+    """Yield the packets from a peer that the node's firewall has to allow."""
     sources = () if peer.address is None else (peer.address,)
+    from_router = partial(Opening, sources=sources, senders=_describe_router(peer), device=peer.interface)
     if peer.passive:
-        yield Opening(purpose="BGP", port=peer.port, sources=sources, device=peer.interface)
+        yield from_router(purpose="BGP", port=peer.port)
     if peer.bfd is not None:
-        yield Opening(purpose="BFD", protocol="udp", port=_bfd_port(peer), sources=sources, device=peer.interface)
+        is_multihop = (peer.multihop or 1) > 1
+        yield from_router(purpose="BFD", protocol="udp", port=_MULTIHOP_BFD_PORT if is_multihop else _BFD_PORT)
 
 
-def _bfd_port(peer: PeerConfig) -> int:
-    return 4784 if (peer.multihop or 1) > 1 else 3784
+def _describe_router(peer: PeerConfig) -> str:
+    return str(peer.address or f"the neighbour on {peer.interface}")
 
 
 def _list(prefixes: Sequence[str]) -> str:

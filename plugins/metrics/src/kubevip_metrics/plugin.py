@@ -43,8 +43,8 @@ def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
     if config.address.is_loopback:
         return Description(lines=lines)
     own = () if config.address.is_unspecified else (config.address,)
-    opening = Opening(purpose="the metrics", port=config.port, destinations=own)
-    return Description(lines=lines, firewall=(f"in {config.port}/tcp from Prometheus",), openings=(opening,))
+    opening = Opening(purpose="the metrics", port=config.port, destinations=own, senders="Prometheus")
+    return Description(lines=lines, openings=(opening,))
 
 
 async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[Finding]:

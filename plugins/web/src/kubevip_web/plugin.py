@@ -44,12 +44,9 @@ def describe_web(config: WebConfig, outlook: Outlook) -> Description:
     if config.address.is_loopback:
         return Description(lines=lines, problems=problems)
     own = () if config.address.is_unspecified else (config.address,)
-    return Description(
-        lines=lines,
-        problems=problems,
-        firewall=(f"in {config.port}/tcp from people who look at the page, and from the other members",),
-        openings=(Opening(purpose="the status page", port=config.port, destinations=own),),
-    )
+    senders = "people who look at the page, and from the other members"
+    opening = Opening(purpose="the status page", port=config.port, destinations=own, senders=senders)
+    return Description(lines=lines, problems=problems, openings=(opening,))
 
 
 async def examine_web(config: WebConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -25,8 +25,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
         line = f"{outlook.node_name} finds its group by {config.group_file}, listens on port {config.port}/tcp (mTLS)"
         return Description(
             lines=(line, _outages(config)),
-            firewall=(f"in {config.port}/tcp from all nodes of the group",),
-            openings=(Opening(purpose="the election", port=config.port),),
+            openings=(Opening(purpose="the election", port=config.port, senders="all nodes of the group"),),
         )
     own = next((member for member in config.members if member.name == outlook.node_name), None)
     names = " ".join(member.name for member in config.members)
@@ -58,7 +57,6 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
             f"{own.name} of {names}{role}, quorum {quorum}, listens {endpoint}/tcp ({how})",
             _outages(config),
         ),
-        firewall=(f"in {endpoint.port}/tcp from {' '.join(map(str, peers))}",),
         openings=(Opening(purpose="the election", port=endpoint.port, sources=peers, destinations=(own.address,)),),
         problems=tuple(problems),
         holds_nothing=own.witness,
@@ -82,8 +80,7 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
             f"{outlook.node_name} {role} at {join}, listens {address or 'ADDRESS'}:{config.port}/tcp (mTLS)",
             _outages(config),
         ),
-        firewall=(f"in {config.port}/tcp from all nodes of the group",),
-        openings=(Opening(purpose="the election", port=config.port),),
+        openings=(Opening(purpose="the election", port=config.port, senders="all nodes of the group"),),
         problems=tuple(problems),
     )
 
