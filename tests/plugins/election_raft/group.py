@@ -24,8 +24,7 @@ from kubevip_election_raft._consensus.values.initial_cluster import InitialClust
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
-from kubevip_election_raft._wire.codec import Decoder, Frame
-from kubevip_election_raft._wire.older_versions import FirstEnvelope
+from kubevip_election_raft._wire.codec import Decoder, Frame, GreetingEnvelope
 
 
 def initial_cluster(names: Iterable[str], **options: Any) -> InitialCluster:
@@ -377,7 +376,7 @@ def show(value: object) -> str:
 
 def encode(frame: Frame) -> bytes:
     """Return the bytes of a whole frame in the oldest version of the protocol."""
-    return FirstEnvelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
+    return GreetingEnvelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
 
 
 def decode(body: bytes) -> Frame:

@@ -57,11 +57,11 @@ from kubevip_election_raft._wire.codec import (
     Envelope,
     Frame,
     FrameError,
+    GreetingEnvelope,
     Hello,
     Ping,
     Welcome,
 )
-from kubevip_election_raft._wire.older_versions import SecondEnvelope
 
 #: Examples for each property; KUBEVIP_SEEDS=5000 tries more.
 EXAMPLES = int(os.environ.get("KUBEVIP_SEEDS", "100"))
@@ -195,9 +195,9 @@ def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int
     assert received == sent
 
 
-def written(messages: Sequence[Any], version: int = 2) -> bytes:
+def written(messages: Sequence[Any], version: int = 3) -> bytes:
     """Write messages into one connection, each kind in changes from its second message on."""
-    envelope = {2: SecondEnvelope, 3: Envelope}[version](cluster="rack-7", sender=SENDER)
+    envelope = {1: GreetingEnvelope, 3: Envelope}[version](cluster="rack-7", sender=SENDER)
     last = dict[type, Any]()
     data = b""
     for message in messages:
@@ -210,7 +210,7 @@ def written(messages: Sequence[Any], version: int = 2) -> bytes:
 @pytest.mark.computing
 @given(st.lists(frames.map(lambda frame: frame.message), max_size=30))
 def test_decoder_restores_messages_that_came_as_changes(messages: list[Any]) -> None:
-    for version in (2, 3):
+    for version in (1, 3):
         assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages
 
 
@@ -222,7 +222,7 @@ def test_decoder_restores_long_lists_that_came_as_changes(lists: list[list[int]]
         PromiseRequest(round=round_, seconds=0.18, claims=tuple(claims[number] for number in numbers))
         for round_, numbers in enumerate(lists)
     ]
-    for version in (2, 3):
+    for version in (1, 3):
         assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages
 
 
@@ -338,7 +338,7 @@ def test_nothing_beyond_the_largest_frame_is_kept() -> None:
         (b"\xff", "not JSON"),
         (b"[]", "frame: expected an object"),
         (b'{"v":' + b"9" * 5000 + b"}", "not JSON"),
-        (body_of(frame_of(Ping()), v=4), "protocol version 4; this member understands 1 and 2 and 3"),
+        (body_of(frame_of(Ping()), v=4), "protocol version 4; this member understands 1 and 3"),
         (body_of(frame_of(Ping()), v=True), "protocol version"),
         (body_of(frame_of(Ping()), k="Shutdown"), "unknown kind"),
         (body_of(frame_of(Ping()), k=["Ping"]), "unknown kind"),
@@ -386,7 +386,7 @@ def test_frame_holds_thousands_of_groups() -> None:
     assert Decoder().feed(encode(frame)) == [frame]
 
 
-@pytest.mark.parametrize(("version", "grants"), [(2, 40), (3, 2)])
+@pytest.mark.parametrize(("version", "grants"), [(1, 40), (3, 2)])
 def test_lists_are_packed_only_for_peers_that_can_read_it(version: int, grants: int) -> None:
     claims = tuple(Claim(group=f'g"{number}', grant=Grant(term=1, index=1)) for number in range(40))
     messages = [Release(claims=claims[:20]), Release(claims=claims[20:])]

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.choices.quorum import DELAYS
-from kubevip_election_raft._consensus.state import disk_lag, older_members, outbox
+from kubevip_election_raft._consensus.state import disk_lag, outbox
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
 from kubevip_election_raft._consensus.values.entries import NoOp
@@ -182,12 +182,10 @@ def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
 @pytest.mark.computing
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
-    """A follower of an earlier release does not call itself overloaded."""
     weather = GuestWeather(members=3, founders=3, max_voters=3, **CALM)
     world = start_three() if reason == "fail-back" else start(WithGuests(1, weather=weather))
     wait(world, 10.0)
     name = pick(world, "follower")
-    world.machines[name].node.outbox.watch_disk = lambda now: None
     hang(world, [name], HUNG_SECONDS + 1.0)
     for each in world.machines if reason == "fail-back" else ():
         offer(world, each, prefer=(name,), fail_back_seconds=1.0)
@@ -347,7 +345,6 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
     monkeypatch.setattr(disk_lag, "HUNG_SECONDS", 0.2)
-    monkeypatch.setattr(older_members, "PROBATION_SECONDS", 0.5)
     monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
     monkeypatch.setattr(outbox, "PROBATION_SECONDS", 0.5)
     for seed in range(30):

@@ -176,7 +176,7 @@ async def test_transport_sends_simultaneous_messages_in_one_write(port: int, mon
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "spoken"), [((1, 2), (1,), 1), ((1,), (1, 2), 1), (VERSIONS, (1, 2), 2), (VERSIONS, VERSIONS, 3)]
+    ("ours", "theirs", "spoken"), [(VERSIONS, (1,), 1), ((1,), VERSIONS, 1), (VERSIONS, VERSIONS, 3)]
 )
 async def test_members_speak_the_newest_version_that_both_know(
     port: int, monkeypatch: pytest.MonkeyPatch, ours: tuple[int, ...], theirs: tuple[int, ...], spoken: int
@@ -207,10 +207,10 @@ async def test_members_without_a_common_version_do_not_hear_each_other(
     """Scenario 22."""
     caplog.set_level(logging.INFO, logger="kubevip.raft")
     one = Peer("n1", port, versions=(1,))
-    two = Peer("n2", port, versions=(2, 3))
+    two = Peer("n2", port, versions=(3,))
     async with one.running(), two.running():
-        await until(lambda: "protocol version 2; this member understands 1" in caplog.text)
-        await until(lambda: "protocol version 1; this member understands 2 and 3" in caplog.text)
+        await until(lambda: "protocol version 3; this member understands 1" in caplog.text)
+        await until(lambda: "protocol version 1; this member understands 3" in caplog.text)
         await until(lambda: one.problem("n2") == two.problem("n1") == "refused")
 
 

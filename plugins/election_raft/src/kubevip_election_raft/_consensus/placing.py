@@ -217,8 +217,8 @@ class Placing:
         for name in self.leaving_members.keys() & live.keys():
             live[name] = evolve(live[name], is_leaving=True)
         for name, follower in self._leader.followers.items():
-            if follower.disk.is_on_probation and name in live:
-                live[name] = evolve(live[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
+            if follower.disk.is_hung and name in live:
+                live[name] = evolve(live[name], has_hung_disk=True, is_overloaded=True)
         for name, member in live.items():
             failed_at = max(member.failed_at, self.watchdog.failed_at(member.process))
             if failed_at > -math.inf:

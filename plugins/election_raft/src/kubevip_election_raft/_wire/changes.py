@@ -26,8 +26,8 @@ from kubevip_election_raft._serialization import (
 FEW_ITEMS = 8
 
 
-def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two messages of one kind
-    """Return the changes from one message to the next, its round left out, as JSON; `packs` as in `to_json`."""
+def changes_between(before: Any, after: Any) -> str:  # Any: two messages of one kind
+    """Return the changes from one message to the next, its round left out, as JSON."""
     changed: dict[str, str] = {}
     for name, write in writers(type(after)):  # type: ignore[arg-type]
         old = getattr(before, name)
@@ -35,11 +35,11 @@ def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two
         if name == "round" or old is new or old == new:
             continue
         is_long = type(old) is type(new) is tuple and len(old) > FEW_ITEMS
-        changed[written_name(name)] = _replaced(old, new, packs=packs) if is_long else write(new, packs=packs)
+        changed[written_name(name)] = _replaced(old, new) if is_long else write(new, packs=True)
     return join_fields(changed.items())
 
 
-def _replaced(old: tuple[Any, ...], new: tuple[Any, ...], *, packs: bool) -> str:
+def _replaced(old: tuple[Any, ...], new: tuple[Any, ...]) -> str:
     """Return the splice that turns `old` into `new`: everything from the first to the last differing item."""
     shorter = min(len(old), len(new))
     start = 0
@@ -52,7 +52,7 @@ def _replaced(old: tuple[Any, ...], new: tuple[Any, ...], *, packs: bool) -> str
         if last is not now_last and last != now_last:
             break
         same_at_end += 1
-    items = to_json(new[start : len(new) - same_at_end], packs=packs)
+    items = to_json(new[start : len(new) - same_at_end], packs=True)
     return f'{{"start":{start},"end":{len(old) - same_at_end},"items":{items}}}'
 
 

@@ -8,7 +8,8 @@ these keys:
 - `k`: the kind of message; `m`: its fields; `r`: its round, if the kind has one. `r` always comes last.
 
 Each further message of that kind has only `k`, `d` (the changed fields, if any; see `changes`) and `r`. Long lists are
-packed (see `_serialization`), and `older_versions` writes the formats of earlier releases.
+packed (see `_serialization`). That is version 3. Greetings use version 1, which has neither changes nor packed lists.
+Its frames are a subset of those of version 3, so one decoder reads both.
 
 A frame above the length limit is refused before it is buffered. Unknown fields are ignored, so that later versions can
 add fields. Any other invalid frame raises FrameError, and no other exception.
@@ -20,7 +21,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, NamedTuple, get_args
 
@@ -34,16 +34,10 @@ from kubevip_election_raft._wire.changes import changes_between, read_changes
 
 #: The supported protocol versions, oldest first, which allow rolling upgrades. Members greet each other in the oldest
 #: version, announce their newest, and continue in the newest version that both support.
-VERSIONS = (1, 2, 3)
-
-#: The first version in which a frame may carry only the changed fields.
-FIRST_WITH_CHANGES = 2
+VERSIONS = (1, 3)
 
 #: The largest frame from a member. It has room for the placements of the maximum number of groups, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
-
-#: An idle peer of version 1 repeats a few whole frames. This many parsed frames are cached for each connection.
-MAX_CACHED_FRAMES = 8
 
 _LONGEST_ROUND = 18  # digits of 2^53, with the bracket that ends the frame, and some to be refused by name
 
@@ -140,7 +134,7 @@ class Envelope:
             return _close(_REPEATED[kind], message)
         changed = self._changed.get(kind)
         if changed is None or changed[0] is not before or changed[1] is not message:  # else encoded for another peer
-            text = changes_between(before, message, packs=self._packs)
+            text = changes_between(before, message)
             changed = self._changed[kind] = before, message, b'%b,"d":%b' % (_REPEATED[kind], text.encode())
         return _close(changed[2], message)
 
@@ -148,6 +142,17 @@ class Envelope:
         """Return the start of the frame, up to but excluding the round."""
         fields = write_fields(message, without="round", packs=self._packs)
         return f'{self._head},"k":"{type(message).__name__}","m":{fields}'.encode()
+
+
+class GreetingEnvelope(Envelope):
+    """Encodes frames in version 1, in which members greet each other before they know a newer common version."""
+
+    version = 1
+    _packs = False
+
+    def enclose_changes(self, before: Payload, message: Payload) -> bytes:
+        """Return the bytes of a frame with the whole `message`."""
+        return self.enclose(message)
 
 
 def _close(text: bytes, message: Payload) -> bytes:
@@ -168,7 +173,6 @@ class Decoder:
         self.limit = limit
         self._versions = versions
         self._rest = b""
-        self._read = lru_cache(MAX_CACHED_FRAMES)(partial(_read, versions=versions))  # version 1 repeats whole frames
         self._last: dict[type[Any], Frame] = {}  # by kind of message
 
     def feed(self, data: bytes) -> list[Frame]:
@@ -197,11 +201,11 @@ class Decoder:
         changes = dict[str, Any]()
         try:
             if kind is None and not text.startswith(_CHANGED):
-                frame = self._read(text)
+                frame = _read(text, self._versions)
             else:
                 fields: dict[str, Any] = _parse_json(text) if kind is None else {}
                 kind = kind or _kind_of(fields.get("k"))
-                if kind not in self._last or self._versions[-1] < FIRST_WITH_CHANGES:
+                if kind not in self._last:
                     raise FrameError(f"changes of a {kind.__name__} that was never sent")
                 frame = self._last[kind]
                 changes = read_changes(frame.message, fields["d"]) if "d" in fields else {}

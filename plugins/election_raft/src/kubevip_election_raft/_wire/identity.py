@@ -8,8 +8,7 @@ from functools import cached_property
 from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._wire.codec import VERSIONS, Envelope, Payload
-from kubevip_election_raft._wire.older_versions import FirstEnvelope, SecondEnvelope
+from kubevip_election_raft._wire.codec import VERSIONS, Envelope, GreetingEnvelope, Payload
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
@@ -39,5 +38,5 @@ class Identity:
 
     @cached_property
     def _envelopes(self) -> Mapping[int, Envelope]:
-        kinds = (FirstEnvelope, SecondEnvelope, Envelope)
+        kinds = (GreetingEnvelope, Envelope)
         return {it.version: it(cluster=self.cluster, sender=self.process, epoch=self.epoch) for it in kinds}

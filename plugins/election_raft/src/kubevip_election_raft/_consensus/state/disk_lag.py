@@ -1,4 +1,8 @@
-"""Detects hung disks on the leader, from the entries that members confirm."""
+"""Detects hung disks on the leader, from the entries that members confirm.
+
+The leader moves groups away from a member while its disk hangs. Afterwards that member calls itself overloaded until
+its disk has proven fast again (see `outbox`).
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,6 @@ from attrs import define, field
 
 from kubevip_election_raft._consensus.state.disk_lag import DiskLag
 from kubevip_election_raft._consensus.state.log import Log
-from kubevip_election_raft._consensus.state.older_members import DiskLagWithProbation
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Process
@@ -57,7 +56,7 @@ class Progress:
     retries: int = 0
     has_caught_up: bool = False
     disk_id: int = 0  # of the last answer
-    disk: DiskLagWithProbation = field(factory=DiskLagWithProbation)
+    disk: DiskLag = field(factory=DiskLag)
 
 
 class Leader:
@@ -288,12 +287,11 @@ class Leader:
         follower = self.followers[sender.name]
         peer = self._roster.peers[sender.name]
         if follower.disk_id not in (0, sender.disk_id):  # a non-voter was reinstalled
-            follower.disk = DiskLagWithProbation()
+            follower.disk = DiskLag()
         follower.disk_id = sender.disk_id
         disk = follower.disk
         is_non_voter = sender.name in self._non_voters
         was_hung = disk.is_hung
-        was_on_probation = disk.is_on_probation
         disk.note(response.matched or 0, self._own_commit, now)
         if disk.is_hung != was_hung or peer.here_since == math.inf or now - peer.alive_at > NON_VOTER_SILENCE_SECONDS:
             peer.here_since = now  # it has to stay for a while before it gets a vote
@@ -316,7 +314,7 @@ class Leader:
             follower.next_index = max(follower.next_index, matched + 1)
             if self._roster.has_known_disk(sender):  # else its entries do not count for a majority
                 follower.matched = max(follower.matched, matched)
-        return (disk.is_hung, disk.is_on_probation) != (was_hung, was_on_probation)
+        return disk.is_hung != was_hung
 
     def _when_it_ends(self) -> float:
         contacts = sorted([math.inf, *[follower.contact for follower in self._voters]], reverse=True)
