@@ -70,6 +70,16 @@ class NftablesSocket(NetlinkSocket):
         """Return whether there is a table."""
         return self._get(nft.GETTABLE, family, nft.text(uapi.NFTA_TABLE_NAME, name)) is not None
 
+    def remove_tables(self, families: Iterable[int], name: str) -> bool:
+        """Remove the tables called `name` from these families, in one transaction; return whether there were any.
+
+        :raises OSError: when the kernel refuses.
+        """
+        existing = [family for family in families if self.has_table(family, name)]
+        if existing:
+            self.commit(change for family in existing for change in nft.remove_table(family, name))
+        return bool(existing)
+
     def tables(self, family: int) -> list[str]:
         """Return the names of all tables of a family, of all programs.
 
@@ -116,7 +126,8 @@ class NftablesSocket(NetlinkSocket):
             + nft.text(uapi.NFTA_SET_ELEM_LIST_SET, name)
             + nft.nested(uapi.NFTA_SET_ELEM_LIST_ELEMENTS, nft.element(key))
         )
-        if (found := self._get(nft.GETSETELEM, family, asked)) is None:
+        found = self._get(nft.GETSETELEM, family, asked)
+        if found is None:
             return 0.0
         element = netlink.attributes_of(
             netlink.attributes_of(found[uapi.NFTA_SET_ELEM_LIST_ELEMENTS], 0)[uapi.NFTA_LIST_ELEM], 0

@@ -1,4 +1,9 @@
-"""Keeps one nftables table in line with an agent's configuration."""
+"""Keeps one nftables table in line with the configuration, for the agents "egress" and "port-filter".
+
+An agent is a background task of the daemon. It writes the whole table at the start and after each change of its
+configuration. Twice a second it renews the table by sending an "order", which is a control packet on `lo` that the
+table's own rules act on. It then checks that no other program has changed the table, and writes it again if one has.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +47,7 @@ def table_name(agent: str, instance: str) -> str:
 def remove_table(table: str) -> bool:
     """Remove the tables of a name; return whether there was one. A machine without nf_tables has none. Blocks."""
     with suppress(OSError), NftablesSocket() as netlink:
-        if families := [it for it in (INET, ARP) if netlink.has_table(it, table)]:
-            netlink.commit(change for family in families for change in nftables.remove_table(family, table))
-            return True
+        return netlink.remove_tables((INET, ARP), table)
     return False
 
 
@@ -116,7 +119,8 @@ class TableAgent(Generic[ConfigT]):
             return has_table
 
     def _write(self, config: ConfigT) -> bool:
-        if not (changes := self._make(self._table, config)):
+        changes = self._make(self._table, config)
+        if not changes:
             self._remove()
             return False
         try:
@@ -126,8 +130,8 @@ class TableAgent(Generic[ConfigT]):
             secret = new_secret()
             orders.use(secret)
             families = sorted({it.family for it in changes})
-            needless = ARP not in families and netlink.has_table(ARP, self._table)
-            removal = nftables.remove_table(ARP, self._table) if needless else []
+            has_unused_arp_table = ARP not in families and netlink.has_table(ARP, self._table)
+            removal = nftables.remove_table(ARP, self._table) if has_unused_arp_table else []
             netlink.install(families, [*removal, *changes, *_rules.take_orders(self._table, secret)])
             self._sizes = _rules.sizes_of(changes)
         except OSError as error:
@@ -138,6 +142,7 @@ class TableAgent(Generic[ConfigT]):
         return True
 
     def _renew(self) -> bool:
+        """Renew the table, and return whether it is still as this agent wrote it."""
         assert self._sockets is not None
         netlink, orders = self._sockets
         try:

@@ -41,7 +41,7 @@ from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
-from kubevip_netfilter.nftables import INET, remove_table
+from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 
@@ -308,9 +308,7 @@ def _remove_tables(name: str) -> list[str]:
     """Remove the fence's tables; return a line if there were any."""
     try:
         with NftablesSocket() as netlink:
-            there = [family for family in FAMILIES if netlink.has_table(family, name)]
-            if there:
-                netlink.commit(change for family in there for change in remove_table(family, name))
+            if netlink.remove_tables(FAMILIES, name):
                 return [f"nftables tables arp and inet {name}"]
     except OSError as error:
         if error.errno not in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):  # no nf_tables: nothing to remove

@@ -1,4 +1,8 @@
-"""The nftables backend. It uses netlink directly, so it does not need the `nft` program."""
+"""Writes the rules that let address ranges bypass kube-proxy into an nftables table, and repairs that table.
+
+The reconcile loop in `_agent` calls `keep` twice a second. If only the ranges have changed, `keep` updates the table's
+sets. If another program has changed the table, `keep` replaces it. The code uses netlink, and needs no `nft` program.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import errno
 from typing import TYPE_CHECKING
 
 from kubevip.errors import AgentError
-from kubevip_netfilter.nftables import INET, remove_table
+from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_writer import WriterSocket
 from kubevip_starboard._backends.backend import NotSupported
 from kubevip_starboard._rules import nftables as rules
@@ -35,10 +39,10 @@ class NftablesBackend:
     def __init__(self, instance: str) -> None:
         self._table = rules.table_name(instance)
         self._netlink: WriterSocket | None = None
-        self._ranges: Ranges | None = None
-        self._kept: rules.Intervals | None = None
-        self._generation = 0
-        self._listed: list[list[bytes]] = []
+        self._ranges: Ranges | None = None  # the argument of the last successful `keep`
+        self._kept: rules.Intervals | None = None  # the same ranges, as the table has them
+        self._generation = 0  # the kernel's count of transactions at that time
+        self._listed: list[list[bytes]] = []  # the elements of the sets at the last successful check
 
     def keep(self, ranges: Ranges) -> bool:
         """See `Backend.keep`. Needs only one netlink request if the ranges and the ruleset are unchanged."""
@@ -62,16 +66,13 @@ class NftablesBackend:
         """See `Backend.remove`."""
         self._ranges = self._kept = None
         try:
-            netlink = self._open()
-            if not netlink.has_table(INET, self._table):
-                return False
-            netlink.commit(remove_table(INET, self._table))
+            return self._open().remove_tables([INET], self._table)
         except OSError as error:
             self.close()
-            if isinstance(explained := _explain(error), NotSupported):
+            explained = _explain(error)
+            if isinstance(explained, NotSupported):
                 return False
             raise explained from error
-        return True
 
     def close(self) -> None:
         """See `Backend.close`."""
