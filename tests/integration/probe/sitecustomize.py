@@ -44,7 +44,7 @@ def find_settings():
     for it in gc.get_objects():
         classes = {cls.__name__ for cls in type(it).__mro__}
         if "BalancedListener" in classes and not it.is_closing:
-            name = f"listener {it._listening.getsockname()}"
+            name = f"listener {it._acceptor.sock.getsockname()}"
             yield name, it.options
             yield f"{name} admits", [it._admission._source_ranges, it._admission._proxies]
             targets = [target for target in it.backends._targets if not target.key.startswith(ENVOY)]

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kubevip import BackendCheck, CheckStep
+from kubevip_dataplane._backends.target import Phase
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, RateLimiter
 from kubevip_dataplane._worker.probe import ExpectedResponse
 from kubevip_dataplane.options import wire_check
@@ -31,7 +32,7 @@ class CheckBench:
         self.checker = Checker(self.loop, RateLimiter(self.loop), asked, self.tell)
         targets = [server.target() for server in servers]
         for target in targets:
-            target.is_unchecked = True
+            target.phase = Phase.UNCHECKED
         self.checker.set_targets(targets)
 
     def tell(self) -> None:

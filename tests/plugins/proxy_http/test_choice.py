@@ -13,6 +13,7 @@ from tests.libs.dataplane.bench import Server, is_readable
 from tests.plugins.proxy_http.bench import request_for
 
 from kubevip_proxy_http._config import AccessLog, Route
+from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.routing import Route as Rule
 from kubevip_proxy_http._message.routing import Routes
 
@@ -59,10 +60,10 @@ def asked(bench: HttpBench, servers: list[Server], client: socket.socket, reques
 def test_routes_find_the_most_special(host: bytes, target: bytes, found: str | None) -> None:
     routes = Routes(
         [
-            Rule("", "/shop", ["any-shop"]),
-            Rule("*.b.example.org", "/", ["below"]),
-            Rule("a.example.org", "/", ["a"]),
-            Rule("a.example.org", "/shop/", ["a-shop"]),
+            Rule(Matcher("", "/shop"), ["any-shop"]),
+            Rule(Matcher("*.b.example.org", "/"), ["below"]),
+            Rule(Matcher("a.example.org", "/"), ["a"]),
+            Rule(Matcher("a.example.org", "/shop/"), ["a-shop"]),
         ]
     )
     route, passed = routes.find(host, request_for(target), "")

@@ -15,6 +15,7 @@ import pytest
 
 from kubevip_dataplane._worker.admission.proxy_protocol import MAX_BYTES, decode_header
 from kubevip_proxy_http._message.bodies import Chunks
+from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.fields import FieldEdits
 from kubevip_proxy_http._message.forwarding import Forwarding
 from kubevip_proxy_http._message.grammar import Refused
@@ -41,7 +42,7 @@ def read_request(data):
         forwarding = Forwarding("192.0.2.1", b"http", lambda _: True, True, FieldEdits({"A": "b"}, ["C"]))
         forwarding.set_fields(request.fields, request.fields.host)
         forwarding.set_id(b"id")
-        Routes([Route("*.a", "/a", prefix="/")]).direct(request, forwarding)
+        Routes([Route(Matcher("*.a", "/a"), prefix="/")]).direct(request, forwarding)
         AffinityCookie(b"a").field_for(request, "backend")
         combined_line(Entry(request, forwarding.source, "", 200, 0, 0.0, b""), "")
 

@@ -75,7 +75,7 @@ def pass_on(data: bytes, *, is_request: bool) -> tuple[Seen, bytes] | None:
             head = head_of(response, None, is_last=False)
         if fields.is_chunked:
             chunks = Chunks()
-            passed, body = chunks.cut(data[start:])[0], Chunks().cut(data[start:], is_payload=True)[0]
+            passed, body = chunks.cut(data[start:])[0], Chunks(is_payload=True).cut(data[start:])[0]
             is_complete = chunks.is_complete
         else:
             passed = body = data[start : start + (fields.length or 0)]

@@ -11,6 +11,7 @@ from tests.plugins.proxy_http.bench import request_for
 
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http._message import routing
+from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.grammar import Refused
 
 from .bench import GET, OK
@@ -21,11 +22,11 @@ LOOPBACK, OFFICE = (IPv4Network("127.0.0.0/8"),), (IPv4Network("192.0.2.0/24"),)
 
 ROUTES = routing.Routes(
     [
-        routing.Route("", "/api", ["api"]),
-        routing.Route("", "/strip/", ["strip"], prefix="/"),
-        routing.Route("", "/old/one", ["old"], prefix="/new/"),
-        routing.Route("", "/café", ["café"]),
-        routing.Route("root", "/", ["root"], prefix="/app"),
+        routing.Route(Matcher("", "/api"), ["api"]),
+        routing.Route(Matcher("", "/strip/"), ["strip"], prefix="/"),
+        routing.Route(Matcher("", "/old/one"), ["old"], prefix="/new/"),
+        routing.Route(Matcher("", "/café"), ["café"]),
+        routing.Route(Matcher("root", "/"), ["root"], prefix="/app"),
     ]
 )
 

@@ -359,7 +359,7 @@ def test_relay_leaves_nothing_open_after_many_connections(make_bench: Make, requ
         bench.until(lambda: bench.connections() == 0)
     assert len(os.listdir("/proc/self/fd")) == before
     assert not any(isinstance(one, End) for one in gc.get_objects()), "left to the collector, which seldom comes"
-    assert not bench.loop._sources.keys() - {bench.listener._listening.fileno()}
+    assert not bench.loop._sources.keys() - {bench.listener._acceptor.sock.fileno()}
 
 
 def test_loop_drops_events_of_a_closed_descriptor(make_bench: Make) -> None:

@@ -1,5 +1,8 @@
 """Chooses the backend for each connection of a listener, and tracks passive health from failed connections.
 
+Each listener in a worker process has one `Backends`. A *target* is the worker's record of one backend, and its *key* is
+the text that identifies the backend. A *route* is a rule that limits a client to some of the backends.
+
 A backend that refused a connection or timed out is skipped for `RETRY_SECONDS`. After that, one connection at a time
 tests whether it is back. If no other backend is left, backends that refused are tried anyway, because a refusal is
 immediate and the backend may have recovered. Backends that timed out are not tried, because each client would wait for
@@ -17,18 +20,14 @@ from itertools import cycle
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
-from kubevip_dataplane._backends.target import Target
+from kubevip_dataplane._backends.slow_start import SlowStart
+from kubevip_dataplane._backends.target import Phase, Target
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 #: How long a backend is skipped after a failed connection.
 RETRY_SECONDS = 2.0
-
-#: Slow start: the fraction of its weight that a backend starts with, and the number of steps up to the full weight.
-FIRST_SHARE = 0.1
-STEPS = 50
-
 
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit, or is unchecked.
 BUSY = Target("busy", "", 0)
@@ -62,25 +61,20 @@ class Backends:
         slow_seconds: float = 0.0,
         routed: frozenset[str] = frozenset(),
     ) -> None:
-        self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
-        self._candidates: dict[Callable[[str], bool] | None, _Candidates] = {}  # by `among`
-        self._drained: list[Target] = []
-        self._slow_starts: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
-        self._next_ramp_at = 0.0
         self.keys: frozenset[str] = frozenset()
         """The keys of all backends, including the inactive ones."""
-        self._targets: tuple[Target, ...] = ()
-        self._inactive: list[Target] = []
+        self._targets: tuple[Target, ...] = ()  # the backends with a weight; an index refers to this tuple
+        self._inactive: list[Target] = []  # the backends of weight 0 whose traffic is still counted
+        self._drained: list[Target] = []  # the inactive backends that still serve their sticky sessions
         self._unchecked: Sequence[Target] = ()
+        self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}  # the results of `of_route`
+        self._candidates: dict[Callable[[str], bool] | None, _Candidates] = {}  # by `among`
+        self._slow_start = SlowStart()
         self._has_started = False  # the initial backends skip slow start, whichever passes its check first
         self._round_robin = RoundRobin(())
         self._rendezvous = Rendezvous((), ())
-        # The fast path, while all backends are up and have equal weights.
-        self._rotation: Iterator[Target] | None = None
-        self._main: Sequence[int] = ()
-        self._backups: Sequence[int] = ()
-        self._can_rotate = False
-        self._down = 0
+        self._rotation: Iterator[Target] | None = None  # the fast path, while all backends have equal weights
+        self._down = 0  # the number of backends whose last connection failed
         self.changes = 0
         """A counter that grows whenever a backend goes down, comes up, or fails for a different reason."""
         self.configure(is_least_first=is_least_first, most_each=most_each, slow_seconds=slow_seconds, routed=routed)
@@ -101,11 +95,9 @@ class Backends:
         """
         self._uses_least_connections = is_least_first
         self._max_per_backend = most_each
-        self._slow_seconds = slow_seconds
+        self._slow_start.set_duration(slow_seconds)
         self._routed = routed
         self._has_one_backup = has_one_backup
-        if not slow_seconds:
-            self._slow_starts = {}
 
     def __len__(self) -> int:
         return len(self._targets)
@@ -120,67 +112,68 @@ class Backends:
         known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._inactive)}
         self._inactive = []
         self._drained = []
-        slow_starts = {self._targets[index]: since for index, since in self._slow_starts.items()}
-        self._slow_starts = {}
-        self._next_ramp_at = 0.0
-        kept: list[Target] = []
-        keys: set[str] = set()
+        active: list[Target] = []
         for target in targets:
-            keys.add(target.key)
             old = known.get((target.key, target.address, target.is_encrypted))
             if not target.weight:
-                if old is not None:
-                    old.weight = 0
-                    old.reason = ""
-                    old.is_silent = False
-                    old.is_asked = False
-                    old.illness = target.illness
-                    old.aliases = target.aliases or old.aliases
-                if old is not None or target.is_drained:
-                    self._inactive.append(old or target)
-                if target.is_drained and not target.illness:
-                    self._drained.append(old or target)
-                continue
-            if old is not None:
-                if old in slow_starts:
-                    self._slow_starts[len(kept)] = slow_starts[old]
-                if not old.weight or (old.illness and not target.illness):
-                    self._begin_slow_start(len(kept))
-                old.weight = target.weight
-                old.illness = target.illness
-                old.is_backup = target.is_backup
-                old.name = target.name
-                old.aliases = target.aliases
-                old.path = target.path
-                target = old
-            elif known and self._has_started:
-                self._begin_slow_start(len(kept))
-            kept.append(target)
+                self._add_inactive(target, old)
+            elif old is not None:
+                self._update_active(old, target)
+                active.append(old)
+            else:
+                if known and self._has_started:
+                    self._slow_start.begin(target)
+                active.append(target)
+
+        keys = {target.key for target in targets}
         names = frozenset(name for target in targets for name in (target.key, *target.aliases))
         for old in known.values():
             if old.connections and old.key not in keys and old.is_among(names):
                 keys.add(old.key)
-                old.weight = 0
-                old.reason = ""
-                old.is_silent = False
-                old.is_asked = False
+                _deactivate(old)
                 self._inactive.append(old)
-        self._unchecked = [target for target in targets if target.is_unchecked]
-        self._has_started = self._has_started or bool(targets and not self._unchecked)
+
         self.keys = frozenset(keys)
-        self._targets = tuple(kept)
-        weights = [target.weight for target in kept]
-        self._round_robin = RoundRobin(weights)
-        self._rendezvous = Rendezvous([target.key for target in kept], weights)
-        healthy = [index for index, target in enumerate(kept) if not target.illness]
-        self._backups = [index for index in healthy if kept[index].is_backup]
-        self._main = [index for index in healthy if not kept[index].is_backup]
-        self._down = sum(1 for target in kept if target.reason)
-        self._can_rotate = not self._max_per_backend and not self._unchecked and len({*weights}) == 1
-        self._candidates.clear()
-        self._rotation = None if self._uses_least_connections else self._find_candidates(None).rotation
-        self._of_routes.clear()
+        self._unchecked = [target for target in targets if target.phase is Phase.UNCHECKED]
+        self._has_started = self._has_started or bool(targets and not self._unchecked)
+        self._set_active(active)
         self.changes += 1
+
+    def _add_inactive(self, target: Target, old: Target | None) -> None:
+        """Record a backend of weight 0. `old` is the object that already has its counters, if there is one."""
+        is_drained = target.phase is Phase.DRAINED
+        if old is not None:
+            _deactivate(old)
+            old.illness = target.illness
+            old.aliases = target.aliases or old.aliases
+        if old is not None or is_drained:
+            self._inactive.append(old or target)
+        if is_drained and not target.illness:
+            self._drained.append(old or target)
+
+    def _update_active(self, old: Target, new: Target) -> None:
+        """Copy the settings of `new` into `old`, which keeps its counters and its passive health."""
+        has_recovered = old.illness and not new.illness
+        if not old.weight or has_recovered:
+            self._slow_start.begin(old)
+        old.weight = new.weight
+        old.illness = new.illness
+        old.is_backup = new.is_backup
+        old.name = new.name
+        old.aliases = new.aliases
+        old.path = new.path
+
+    def _set_active(self, targets: Sequence[Target]) -> None:
+        """Balance among `targets`, and drop all that was cached for the previous backends."""
+        self._targets = tuple(targets)
+        weights = [target.weight for target in targets]
+        self._round_robin = RoundRobin(weights)
+        self._rendezvous = Rendezvous([target.key for target in targets], weights)
+        self._slow_start.keep_only(targets)
+        self._down = sum(1 for target in targets if target.reason)
+        self._candidates.clear()
+        self._of_routes.clear()
+        self._rotation = None if self._uses_least_connections else self._find_candidates(None).rotation
 
     def of_route(self, names: frozenset[str]) -> Callable[[str], bool]:
         """Return the `among` filter for a route with these backends. Empty `names` selects the backends of no route."""
@@ -215,19 +208,22 @@ class Backends:
         The caller must report the outcome with `answered` or `failed`, or with `spared` if it abandoned the attempt.
         """
         is_unrestricted = not tried and not self._down and rather is None
-        is_round_robin = is_unrestricted and not client and not self._slow_starts
+        is_round_robin = is_unrestricted and not client and not self._slow_start.began_at
         if is_round_robin and among is None and self._rotation is not None and not is_least_first:
             return next(self._rotation)
+
         eligible = self._candidates.get(among) or self._find_candidates(among)
         is_least_first = self._uses_least_connections if is_least_first is None else is_least_first
         if is_round_robin and eligible.rotation is not None and not is_least_first:
             return next(eligible.rotation)
+
         if rather is not None and self._drained and (target := self._find_drained(now, tried, among, rather)):
             return target
         if self._unchecked and self._awaits_check(eligible, tried, among):
             return BUSY
-        if self._slow_starts and now >= self._next_ramp_at:
+        if self._slow_start.began_at and now >= self._slow_start.next_step_at:
             self._ramp_up_weights(now)
+
         usable = eligible.main if is_unrestricted and eligible.main else self._usable(eligible, now, tried)
         if self._max_per_backend:
             free = [index for index in usable if self._targets[index].connections < self._max_per_backend]
@@ -236,6 +232,7 @@ class Backends:
             usable = free
         if rather is not None:
             usable = [index for index in usable if rather(self._targets[index].key)] or usable
+
         index = self._pick(usable, client, is_least_first)
         if index is None:
             return None
@@ -249,13 +246,15 @@ class Backends:
 
         The result is cached, so a request scans only its route's backends.
         """
-        main, backups = (
-            [index for index in some if among is None or among(self._targets[index].key)]
-            for some in (self._main, self._backups)
-        )
-        eligible = _Candidates(
-            main, backups, cycle([self._targets[it] for it in main]) if self._can_rotate and main else None
-        )
+        targets = self._targets
+        healthy = [index for index, it in enumerate(targets) if not it.illness and (among is None or among(it.key))]
+        main = [index for index in healthy if not targets[index].is_backup]
+        backups = [index for index in healthy if targets[index].is_backup]
+        rotation = None
+        if main and not self._max_per_backend and not self._unchecked and len({it.weight for it in targets}) == 1:
+            rotation = cycle([targets[index] for index in main])
+
+        eligible = _Candidates(main, backups, rotation)
         if among is None or among in self._of_routes.values():  # a caller's own function may be new each time
             self._candidates[among] = eligible
         return eligible
@@ -296,6 +295,7 @@ class Backends:
         return [index for index in indexes if self._targets[index] not in tried] if tried else indexes
 
     def _pick(self, candidates: Sequence[int], client: str, is_least_first: bool) -> int | None:
+        """Apply the balancing algorithm: sticky sessions, least connections or round robin."""
         if client:
             return self._rendezvous.choose(candidates, client)
         if is_least_first and candidates:
@@ -307,24 +307,15 @@ class Backends:
 
     @staticmethod
     def _is_usable(target: Target, now: float) -> bool:
+        """Return whether `target` is up, or is due for a trial connection that no other client is making."""
         return not target.reason or (now >= target.down_until and not target.is_asked)
-
-    def _begin_slow_start(self, index: int) -> None:
-        if self._slow_seconds:
-            self._slow_starts[index] = None
-            self._next_ramp_at = 0.0
 
     def _ramp_up_weights(self, now: float) -> None:
         """Raise the weights of the backends in slow start to the values that are due now."""
-        self._next_ramp_at = now + self._slow_seconds / STEPS
-        for index, since in tuple(self._slow_starts.items()):
-            if since is None:
-                since = self._slow_starts[index] = now
-            part = max(FIRST_SHARE, (now - since) / self._slow_seconds)
-            if part >= 1:
-                part = 1
-                del self._slow_starts[index]
-            self._round_robin.weights[index] = self._targets[index].weight * part
+        shares = self._slow_start.step(now)
+        for index, target in enumerate(self._targets):
+            if target in shares:
+                self._round_robin.weights[index] = target.weight * shares[target]
 
     def answered(self, target: Target) -> None:
         """Note that `target` accepted a connection."""
@@ -332,15 +323,15 @@ class Backends:
         if target.reason:
             target.reason = ""
             target.is_silent = False
-            if self._slow_seconds and target in self._targets:
-                self._begin_slow_start(self._targets.index(target))
-            self._count_down(target, -1)
+            if target in self._targets:
+                self._slow_start.begin(target)
+            self._add_to_down_count(target, -1)
         target.is_asked = False
 
     def failed(self, target: Target, reason: str, now: float, *, is_silent: bool = False) -> None:
         """Record that a connection to `target` failed. `is_silent` means that it timed out instead of being refused."""
         if not target.reason:
-            self._count_down(target, +1)
+            self._add_to_down_count(target, +1)
         elif target.reason != reason:
             self.changes += 1
         target.reason = reason
@@ -352,7 +343,7 @@ class Backends:
         """Note that a connection to `target` was given up before its outcome was known."""
         target.is_asked = False
 
-    def _count_down(self, target: Target, step: int) -> None:
+    def _add_to_down_count(self, target: Target, step: int) -> None:
         if target in self._targets:  # a removed backend does not count
             self._down += step
             self.changes += 1
@@ -365,3 +356,11 @@ class Backends:
         """Return the clients, accepted connections and bytes of each backend that was used, by key."""
         used = (target for target in (*self._targets, *self._inactive) if target.accepted)
         return {it.key: (it.connections, it.accepted, it.transferred_bytes) for it in used}
+
+
+def _deactivate(target: Target) -> None:
+    """Give `target` the weight 0 and clear its passive health, because no further connection will update that."""
+    target.weight = 0
+    target.reason = ""
+    target.is_silent = False
+    target.is_asked = False

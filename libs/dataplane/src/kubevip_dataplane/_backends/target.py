@@ -1,12 +1,29 @@
-"""One backend, as a worker knows it."""
+"""One backend as a worker process knows it: its address, its health and its counters.
+
+The control process sends the backends in messages, and `Target.parse` reads them. A backend can be down for two
+independent reasons. `illness` is the result of the active health check, which the control process reports. `reason` is
+passive health: this worker's last connection to the backend failed.
+"""
 
 from __future__ import annotations
 
 import socket
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+
+class Phase(Enum):
+    """Whether a backend is entering service, is in service, or is leaving service."""
+
+    UNCHECKED = auto()
+    """Its first health check or DNS lookup is under way."""
+    READY = auto()
+    """Its weight and its health decide whether it gets clients."""
+    DRAINED = auto()
+    """It has weight 0, but still serves the clients that are bound to it by a sticky session."""
 
 
 class Target:
@@ -19,17 +36,15 @@ class Target:
         "closes_when_down",
         "connections",
         "down_until",
-        "family",
         "illness",
         "is_asked",
         "is_backup",
-        "is_drained",
         "is_encrypted",
         "is_silent",
-        "is_unchecked",
         "key",
         "name",
         "path",
+        "phase",
         "reason",
         "transferred_bytes",
         "unanswered",
@@ -59,20 +74,23 @@ class Target:
         no clients."""
         self.closes_when_down = False
         """Whether its connections are reset when it fails its health check."""
-        self.is_drained = False
-        """Whether the backend has weight 0, but still serves the clients that are bound to it by a sticky session."""
-        self.is_unchecked = False
-        """Whether its first check or lookup is under way."""
-        self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.phase = Phase.READY
         self.weight = weight
         self.reason = ""
         """Why the last connection to the backend failed (passive health); empty if the backend is up."""
         self.unanswered = 0
         """The requests in a row that the backend accepted and left without a response."""
         self.down_until = 0.0
+        """After a failed connection: when the backend may be tried again."""
         self.is_silent = False
+        """Whether the failed connection timed out, instead of being refused."""
         self.is_asked = False
         """Whether a trial connection is testing if the backend has recovered."""
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        """The address family of a socket that connects to this backend."""
+        return socket.AF_INET6 if ":" in self.address[0] else socket.AF_INET
 
     @classmethod
     def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
@@ -89,9 +107,11 @@ class Target:
         target.is_backup = bool(wire["isBackup"])
         target.path = str(wire.get("path", "")).encode()
         target.aliases = wire.get("aliases", ())
-        target.is_unchecked = bool(wire.get("isUnchecked"))
         target.closes_when_down = bool(wire.get("closesWhenDown"))
-        target.is_drained = bool(wire.get("isDrained"))
+        if wire.get("isUnchecked"):
+            target.phase = Phase.UNCHECKED
+        elif wire.get("isDrained"):
+            target.phase = Phase.DRAINED
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:

@@ -1,6 +1,12 @@
-"""One listening socket in a worker: accepts clients up to a limit, and keeps their connections.
+"""One listening socket in a worker process: accepts clients, finds backends for them, and tracks their connections.
 
-Each proxy derives its own listener from `BalancedListener`, with its own kind of connection.
+Each proxy derives its own listener from `BalancedListener`, with its own kind of connection. The worker's `Session`
+creates the listener, and calls `set_backends` and `close` on commands of the control process. A *target* is the
+worker's record of one backend.
+
+A client passes these steps: `Acceptor` accepts it, `Admission` checks its address, `new_connection` wraps its socket,
+`find_backend` lets it connect or wait in a queue, and `forget` ends it. Two timers cover all connections: `_tick` for
+connect timeouts, and `_sweep` for all other timeouts.
 """
 
 from __future__ import annotations
@@ -15,10 +21,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
+from kubevip_dataplane._worker.admission.acceptor import OUT_OF_RESOURCES, Acceptor
 from kubevip_dataplane._worker.admission.access import Admission
 from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
-from kubevip_dataplane._worker.sockets import acceptor, count_waiting, new_socket, set_keepalive
+from kubevip_dataplane._worker.sockets import new_socket, set_keepalive
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -32,12 +39,6 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket
 
-#: The number of clients accepted per loop iteration, before open connections are served again. With 8, a short
-#: connection takes a tenth less time than with 64. If the queue is long, an eighth of it is accepted, so that a burst
-#: of new clients is not starved by busy connections.
-ACCEPT_FEW = 8
-ACCEPT_MAX = 64
-
 #: The number of connections that a closing listener resets per loop iteration. Resetting thousands takes most of a
 #: second, and other listeners must be served meanwhile. These include the listener's own successor, if the node gets
 #: its lease back.
@@ -46,9 +47,6 @@ RESETS_PER_TURN = 100
 #: When a backend takes this long to connect, the proxy starts to watch whether the client disconnects.
 WATCH_CLIENT_SECONDS = 0.1
 
-#: How long accepting pauses after running out of descriptors or memory, unless a connection ends sooner.
-PAUSE_SECONDS = 0.25
-
 #: Connections are checked this many times per timeout, at least every `SWEEP_SECONDS`.
 SWEEPS_PER_TIMEOUT = 4
 SWEEP_SECONDS = 30.0
@@ -56,10 +54,8 @@ SWEEP_SECONDS = 30.0
 #: Without a `backendLimit`: how many clients may wait for the first check or lookup of a backend, and how long.
 _FIRST_CHECK_QUEUE = {"waiting": 1_000_000, "seconds": 30.0}
 
-_EXHAUSTED = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
-
 #: Errors of connect(2) that have a local cause, and so say nothing about the backend.
-_OWN_ERRORS = _EXHAUSTED | {errno.EADDRNOTAVAIL, errno.EAGAIN}
+_OWN_ERRORS = OUT_OF_RESOURCES | {errno.EADDRNOTAVAIL, errno.EAGAIN}
 
 
 SettingsT = TypeVar("SettingsT", bound=Settings)
@@ -85,27 +81,23 @@ class BalancedListener(Generic[SettingsT]):
         self.resources = self.shop = shop  # `shop` is the released name
         self.options = settings
         self.backends = Backends()
-        self._queue: BackendQueue | None = None  # only while there is a limit, or a client waits: it costs time
+        self._queue: BackendQueue | None = None  # exists only with a limit or a waiting client, because it is slower
         self.connecting: dict[Attempt, None] = {}
         """The connection attempts in progress, oldest first."""
         self._loop = shop.loop
         self._notices = notices
-        self._listening: socket.socket | None = listening
+        self._acceptor = Acceptor(shop, listening, notices.changed)
         self._connections: set[Relayed] = set()
         self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
-        self._header_readers = self._admission.readers
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
-        self._seen_changes = self.backends.changes
-        self._pause_reason = ""
         self._accepted = self._connect_errors = 0
-        self._is_paused = self._is_resuming = self._is_ticking = self._is_closed = False
+        self._is_ticking = False  # whether `_tick` is scheduled
+        self._is_closed = False
         self.is_closing = False
         """Whether the listener accepts no more clients, and ends with its last connection."""
-        self._close_at = 0.0
-        self._sweep_at = math.inf
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted sockets inherit their options
-        listening.setblocking(False)
-        self._accept = acceptor(listening)
+        self._close_at = 0.0  # when the drain ends, and the remaining connections are reset
+        self._sweep_at = math.inf  # when the next `_sweep` is due
+
         self._loop.add(listening.fileno(), self, select.EPOLLIN)
         self.set_options(settings)
         self.backends.replace(targets)
@@ -127,10 +119,9 @@ class BalancedListener(Generic[SettingsT]):
         elif limit is not None:
             self._queue = BackendQueue(self._loop, limit, self._notices.changed)
         self._admission.set_ranges(settings.source_ranges, settings.greeted_by)
-        if self._listening is not None:
-            set_keepalive(self._listening, settings.keepalive_seconds, is_on=self.has_lasting_clients)
-        if not self._is_resuming:
-            self._resume()  # `maxConnections` may have grown
+        if self._acceptor.sock is not None:
+            set_keepalive(self._acceptor.sock, settings.keepalive_seconds, is_on=self.has_lasting_clients)
+        self._acceptor.resume()  # `maxConnections` may have grown
         self._sweep_later()
 
     @property
@@ -162,31 +153,19 @@ class BalancedListener(Generic[SettingsT]):
     def on_events(self, events: int) -> None:
         """Accept waiting clients, but only after pending commands, so that an edit applies to them."""
         if events & select.EPOLLHUP:
-            self._stop_listening()  # the control process shut the socket down; a `close` command follows
+            self._acceptor.close()  # the control process shut the socket down; a `close` command follows
         else:
             self._loop.call_soon(self._accept_waiting)
 
     def _accept_waiting(self) -> None:
-        listening = self._listening
-        if listening is None:
+        if self._acceptor.sock is None:
             return
-        room = self.options.most_connections - len(self._connections) - len(self._header_readers)
+        room = self.options.most_connections - len(self._connections) - len(self._admission.readers)
         if room <= 0:
-            self._pause(f"limit of {self.options.most_connections} connections reached: new clients wait")
+            self._acceptor.pause(f"limit of {self.options.most_connections} connections reached: new clients wait")
             return
-        waiting = count_waiting(listening)
-        for _ in range(min(room, waiting, max(ACCEPT_FEW, waiting // 8), ACCEPT_MAX)):
-            if self._is_paused:
-                return
-            try:
-                client, host = self._accept()
-            except BlockingIOError:
-                break
-            except OSError as error:
-                if error.errno in _EXHAUSTED:
-                    self.complain(error)
-                    return
-                continue  # the client has gone again (accept(2): ECONNABORTED and pending network errors)
+
+        for client, host in self._acceptor.accept_waiting(room):
             if self._admission.is_open:
                 self._admit(client, host, None)
             else:
@@ -194,6 +173,7 @@ class BalancedListener(Generic[SettingsT]):
         self._notices.changed()
 
     def _admit(self, client: Socket, host: str, origin: Origin | None) -> None:
+        """Begin to serve a client that may connect. `origin` is its PROXY header, if it sent one."""
         connection = self.new_connection(client, host)
         if origin is not None:
             self.set_origin(connection, origin)
@@ -226,7 +206,8 @@ class BalancedListener(Generic[SettingsT]):
             sock = new_socket(target.family)
         except OSError as error:
             self.complain(error)
-            if (last := self._last_socket(target)) is None:
+            last = self._use_reserved_socket(target)
+            if last is None:
                 return None
             sock = last
         if has_data:
@@ -241,7 +222,7 @@ class BalancedListener(Generic[SettingsT]):
             self._loop.call_at(self.now + self._tick_seconds, self._tick)
         return sock
 
-    def _last_socket(self, target: Target) -> Socket | None:
+    def _use_reserved_socket(self, target: Target) -> Socket | None:
         """Create a socket for `target` from the reserved descriptor, after the limit of open files was reached."""
         if self.resources.spend_reserve():
             try:
@@ -257,8 +238,10 @@ class BalancedListener(Generic[SettingsT]):
 
     def answered(self, target: Target) -> None:
         """Note that `target` accepted a connection."""
+        changes = self.backends.changes
         self.backends.answered(target)
-        self._report_backends()
+        if self.backends.changes != changes:
+            self._on_health_change()
 
     def refused(self, target: Target, code: int) -> None:
         """Record the error of connect(2) with which a connection to `target` ended."""
@@ -272,56 +255,30 @@ class BalancedListener(Generic[SettingsT]):
     def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
         """Record that a connection to `target` failed. `is_silent` means that it timed out."""
         self._connect_errors += 1
+        changes = self.backends.changes
         self.backends.failed(target, reason, self.now, is_silent=is_silent)
-        self._report_backends()
+        if self.backends.changes != changes:
+            self._on_health_change()
 
-    def _report_backends(self) -> None:
-        if self._seen_changes != self.backends.changes:
-            self._seen_changes = self.backends.changes
-            self._notices.changed()
-            if self._queue is not None:
-                self._queue.wake()
+    def _on_health_change(self) -> None:
+        """Report that a backend went down or came up, and let the waiting clients try again."""
+        self._notices.changed()
+        if self._queue is not None:
+            self._queue.wake()
 
     def complain(self, error: OSError) -> None:
         """Pause accepting briefly, because this machine has run out of descriptors, memory or ports."""
-        self._pause(f"{(error.strerror or str(error)).lower()}: new clients wait")
-        self._resume_later()
-
-    def _pause(self, reason: str) -> None:
-        if self._listening is not None and not self._is_paused:
-            self._is_paused = True
-            self._loop.modify(self._listening.fileno(), 0)
-        self._pause_reason = reason
-        self._notices.changed()
-
-    def _resume(self) -> None:
-        if self._is_paused and self._listening is not None:
-            if not self.resources.restock():
-                self._resume_later()
-                return
-            self._is_paused = False
-            self._pause_reason = ""
-            self._loop.modify(self._listening.fileno(), select.EPOLLIN)
-            self._notices.changed()
-
-    def _resume_later(self) -> None:
-        if not self._is_resuming:
-            self._is_resuming = True
-            self._loop.call_at(self.now + PAUSE_SECONDS, self._try_again)
-
-    def _try_again(self) -> None:
-        self._is_resuming = False
-        self._resume()
+        self._acceptor.back_off(error)
 
     def forget(self, connection: Relayed) -> None:
         """Forget `connection`, which is over."""
         self._connections.discard(connection)
         if self._queue is not None:
             self._queue.discard(connection)
-        if self._is_paused and not self._is_resuming:
-            self._resume()
+        if self._acceptor.pause_reason:
+            self._acceptor.resume()
         self._notices.changed()
-        if self.is_closing and not self._connections and not self._header_readers:
+        if self.is_closing and not self._connections and not self._admission.readers:
             self._finish()
 
     # Time
@@ -376,8 +333,10 @@ class BalancedListener(Generic[SettingsT]):
             self._leaving[key] = now + drain_seconds
         if self._leaving:
             self._loop.call_at(now + drain_seconds, self._reset_removed)
-        if ill := {it.key for it in targets if it.illness and (it.closes_when_down or self.options.closes_when_down)}:
-            self._reset_connections_to(ill)
+
+        to_reset = {it.key for it in targets if it.illness and (it.closes_when_down or self.options.closes_when_down)}
+        if to_reset:
+            self._reset_connections_to(to_reset)
         if self._queue is not None:
             self._queue.wake()
         self._notices.changed()
@@ -407,10 +366,10 @@ class BalancedListener(Generic[SettingsT]):
         """Close the listener but keep idle connections open, because a request may be in transit on them."""
         if self._is_closed:
             return
-        self._stop_listening()
+        self._acceptor.close()
         self.is_closing = True
         self._close_at = self.now + drain_seconds
-        if not self._connections and not self._header_readers:
+        if not self._connections and not self._admission.readers:
             self._finish()
         elif drain_seconds <= 0:
             self._expire()
@@ -426,28 +385,24 @@ class BalancedListener(Generic[SettingsT]):
             self._finish()
 
     def _expire(self) -> None:
-        if self._is_closed or self.now < self._close_at:  # another end was set meanwhile
+        """Reset the remaining connections at the end of the drain, in batches; then report the listener as closed."""
+        if self._is_closed or self.now < self._close_at:  # a later command has moved the end of the drain
             return
         self._admission.close()
-        over = tuple(islice(self._connections, RESETS_PER_TURN))
-        if len(over) < len(self._connections):
-            for connection in over:
+        batch = tuple(islice(self._connections, RESETS_PER_TURN))
+        if len(batch) < len(self._connections):
+            for connection in batch:
                 connection.reset()
             self._loop.call_soon(self._expire)
             return
-        for connection in over:
+        for connection in batch:
             connection.hang_up()
         self._finish()  # the virtual IP may be removed now; backends are reset from another address
-        for connection in over:
+        for connection in batch:
             connection.reset()
 
-    def _stop_listening(self) -> None:
-        if self._listening is not None:
-            self._loop.remove(self._listening.fileno())  # the control process holds it open as well
-            self._listening.close()
-            self._listening = None
-
     def _finish(self) -> None:
+        """Free the listener's resources and report it as closed, once."""
         if not self._is_closed:
             self._is_closed = True
             self.clear()
@@ -463,7 +418,7 @@ class BalancedListener(Generic[SettingsT]):
             "connections": len(self._connections),
             "waiting": len(self._queue or ()),
             "down": self.backends.down(),
-            "problem": self._pause_reason,
+            "problem": self._acceptor.pause_reason,
             "accepted": self._accepted,
             "connectErrors": self._connect_errors,
             "traffic": self.backends.traffic(),

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 __all__ = [
     "Socket",
     "Stream",
-    "acceptor",
     "count_waiting",
+    "make_accept",
     "new_socket",
     "own_place",
     "reset_on_close",
@@ -80,7 +80,7 @@ def new_socket(family: int) -> Socket:
     return sock
 
 
-def acceptor(listening: socket.socket) -> Callable[[], tuple[Socket, str]]:
+def make_accept(listening: socket.socket) -> Callable[[], tuple[Socket, str]]:
     """Return a function that accepts one client, and returns its socket and its address.
 
     The function raises the errors of accept(2), and BlockingIOError if no client waits.

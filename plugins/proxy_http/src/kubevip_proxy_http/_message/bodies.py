@@ -29,21 +29,23 @@ class Chunks:
 
     Only validated bytes are forwarded, so an incomplete line is held back until it ends. A chunk line with unusual
     syntax is forwarded as just its size.
+
+    :param is_payload: forward only the data of the chunks, for a client that does not support chunked encoding.
     """
 
-    __slots__ = ("_is_behind_data", "_left", "is_complete")
+    __slots__ = ("_is_behind_data", "_is_payload", "_left", "is_complete")
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_payload: bool = False) -> None:
+        self._is_payload = is_payload
         self._left = 0  # of the data of this chunk
         self._is_behind_data = False  # at the CRLF that ends the data
         self.is_complete = False
 
-    def cut(self, data: bytes, *, is_payload: bool = False) -> tuple[bytes, bytes]:
+    def cut(self, data: bytes) -> tuple[bytes, bytes]:
         """Return the part of `data` to forward, and the rest, which the caller must pass again with the next bytes.
 
         When `is_complete`, the rest belongs to the next message instead.
 
-        :param is_payload: forward only the data of the chunks, for a client that does not support chunked encoding.
         :raises Refused: when a chunk is not well formed.
         """
         pieces: list[bytes] = []
@@ -53,7 +55,7 @@ class Chunks:
         while at < size:
             if self._left:
                 step = min(self._left, size - at)
-                if is_payload:
+                if self._is_payload:
                     pieces.append(data[at : at + step])
                 self._left -= step
                 at += step
@@ -79,14 +81,14 @@ class Chunks:
             if usual is None:
                 if self._left >> 60:  # it may overflow a recipient's 64 bits
                     raise Refused(400, "a chunk that is too long")
-                if not is_payload:
+                if not self._is_payload:
                     pieces += (data[unchanged_from:at], b"%x\r\n" % self._left)
                     unchanged_from = line_end
             at = end
             if not self._left:
                 self.is_complete = True
                 break
-        if not is_payload:
+        if not self._is_payload:
             pieces.append(data[unchanged_from:at])
         return b"".join(pieces), data[at:]
 

@@ -1,4 +1,9 @@
-"""The conditions of routes: tests of one part of a request. Each takes a linear or a limited time."""
+"""Decides whether a request matches a route: by its host, its path, and the further conditions under `when`.
+
+`routing.py` asks the `Matcher` of each candidate route. Clients choose the tested text, so each test takes linear time
+or has a time limit. A *loose* path is a path as lenient servers read it: with escapes decoded, slashes merged and
+";parameters" removed.
+"""
 
 from __future__ import annotations
 
@@ -68,6 +73,44 @@ class Condition:
         else:
             for line in self._lines(request.fields.lines):
                 yield from (value.strip(b" \t") for value in _values(line) or (b"",))
+
+
+class Matcher:
+    """Selects the requests to `host` whose path is `path` or below it, and that meet all `conditions`.
+
+    :param host: a name; "*.example.org" for its subdomains; "" for any host.
+    """
+
+    __slots__ = ("_loose_path", "_of_host", "_of_others", "_of_path", "anchors", "host", "path")
+
+    def __init__(self, host: str, path: str, conditions: Sequence[Condition] = ()) -> None:
+        self.host = host.lower().removesuffix(".").encode()
+        self.path = normalize_escapes(encode_path(path.rstrip("/")))
+        self._loose_path = read_loosely(self.path)
+        self._of_host = [it for it in conditions if it.part == "host"]
+        self._of_path = [it for it in conditions if it.part == "path"]
+        self._of_others = [it for it in conditions if it.part not in ("host", "path")]
+        anchors = next((it.anchors for it in self._of_path if it.anchors), [self.path])
+        self.anchors = tuple(it.lower() for it in anchors)
+        """Lower-case prefixes for indexing: every path that matches the route begins with one of them."""
+
+    def fits_host(self, host: bytes, name: bytes) -> bool:
+        """Return whether the header `Host` matches. `name` is `host` in lower case and without a port."""
+        is_named = name.endswith(self.host[1:]) if self.host[:2] == b"*." else self.host in (b"", name)
+        return is_named and all(it.holds_for(host) for it in self._of_host)
+
+    def fits(self, path: bytes, request: Request, source: str, is_loose: bool = False) -> bool:
+        """Return whether a request for the route's host matches.
+
+        `is_loose`: `path` is normalized as by lenient servers.
+        """
+        top = self._loose_path if is_loose else self.path
+        if top and not (path == top or path.startswith(top + b"/")):  # `is_below`, without the time of a call
+            return False
+        for condition in self._of_path:
+            if not condition.holds_for(path, is_loose=is_loose):
+                return False
+        return not self._of_others or all(it.holds(request, source) for it in self._of_others)
 
 
 def _make_search(texts: Iterable[str], ignores_case: bool) -> Callable[[bytes], bool]:

@@ -1,5 +1,11 @@
 """Routes a request: to a set of backends, to an HTTPS redirect, or to a response from the proxy itself.
 
+A worker calls `Routes.direct` for each request. Each `Route` has a `Matcher`, which selects the requests, and says what
+happens to them. An *anchor* is a prefix that all paths of a route begin with.
+
+Servers disagree about unusual paths such as `/a/..;/b`. Such a path is therefore matched twice: as RFC 3986 reads it,
+and *loosely*, as lenient servers read it. If the two routes differ, the request is refused.
+
 One route serves a request, but the `sourceRanges` of every matching route apply to it. Routes are indexed by host and
 path prefix, so a hundred routes cost little more than one.
 """
@@ -10,6 +16,7 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
+from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.paths import (
     encode_path,
@@ -23,7 +30,6 @@ from kubevip_proxy_http._message.paths import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from kubevip_proxy_http._message.conditions import Condition
     from kubevip_proxy_http._message.forwarding import Forwarding
     from kubevip_proxy_http._message.heads import Request
 
@@ -81,10 +87,10 @@ class Rewrite:
 
 
 class Route:
-    """A route for requests to `host` ("*.example.org": its subdomains; "": any) whose path is `path` or below.
+    """What happens to the requests that `matcher` selects.
 
     :param backends: as "HOST:PORT"; none: the backends that no route names.
-    :param prefix: takes the place of `path` in the request that the backend gets; None: the path stays.
+    :param prefix: replaces the matcher's path in the request that the backend gets; None: the path stays.
     :param rewrites: change the path instead, one after the other.
     :param admits: returns whether a client's address may send these requests; None: all may.
     :param redirects: whether requests that did not come by HTTPS are redirected to it.
@@ -92,40 +98,30 @@ class Route:
     """
 
     __slots__ = (
-        "_of_host",
-        "_of_others",
-        "_of_path",
         "_rewrites",
         "admits",
-        "anchors",
         "answer",
         "backends",
         "changes_path",
-        "host",
         "is_guard",
-        "loose_path",
-        "path",
+        "matcher",
         "prefix",
         "redirects",
     )
 
     def __init__(
         self,
-        host: str,
-        path: str,
+        matcher: Matcher,
         backends: Iterable[str] = (),
         *,
         prefix: str | None = None,
         rewrites: Sequence[Rewrite] = (),
         admits: Callable[[str], bool] | None = None,
         redirects: bool = False,
-        conditions: Sequence[Condition] = (),
         answer: StaticResponse | None = None,
         is_guard: bool = False,
     ) -> None:
-        self.host = host.lower().removesuffix(".").encode()
-        self.path = normalize_escapes(encode_path(path.rstrip("/")))
-        self.loose_path = read_loosely(self.path)
+        self.matcher = matcher
         self.prefix = None if prefix is None else encode_path(prefix.rstrip("/"))
         self._rewrites = rewrites
         self.changes_path = prefix is not None or bool(rewrites)
@@ -134,30 +130,6 @@ class Route:
         self.redirects = redirects
         self.answer = answer
         self.is_guard = is_guard
-        self._of_host = [it for it in conditions if it.part == "host"]
-        self._of_path = [it for it in conditions if it.part == "path"]
-        self._of_others = [it for it in conditions if it.part not in ("host", "path")]
-        anchors = next((it.anchors for it in self._of_path if it.anchors), [self.path])
-        self.anchors = tuple(it.lower() for it in anchors)
-        """Lower-case prefixes for indexing: every path that matches the route begins with one of them."""
-
-    def fits_host(self, host: bytes, name: bytes) -> bool:
-        """Return whether the route is for a `Host`; `name` is that in lower case and without a port."""
-        is_named = name.endswith(self.host[1:]) if self.host[:2] == b"*." else self.host in (b"", name)
-        return is_named and all(it.holds_for(host) for it in self._of_host)
-
-    def fits(self, path: bytes, request: Request, source: str, is_loose: bool = False) -> bool:
-        """Return whether a request for the route's host matches.
-
-        `is_loose`: `path` is normalized as by lenient servers.
-        """
-        top = self.loose_path if is_loose else self.path
-        if top and not (path == top or path.startswith(top + b"/")):  # `is_below`, without the time of a call
-            return False
-        for condition in self._of_path:
-            if not condition.holds_for(path, is_loose=is_loose):
-                return False
-        return not self._of_others or all(it.holds(request, source) for it in self._of_others)
 
     def rewrite(self, path: bytes) -> bytes:
         """Return `path`, which takes this route, after the route's rewrites or with its prefix."""
@@ -167,7 +139,7 @@ class Route:
             path = rewrite.apply(normalize_escapes(path))
         if self.prefix is None:
             return path
-        depth = self.path.count(b"/")
+        depth = self.matcher.path.count(b"/")
         return b"/".join((self.prefix, *path.split(b"/", depth + 1)[depth + 1 :])) or b"/"
 
     def restore_location(self, head: bytes, host: bytes, backend_path: bytes) -> bytes:
@@ -176,15 +148,16 @@ class Route:
         :param backend_path: the path of the backend's URL, which has gone before the prefix.
         """
         prefix = backend_path + (self.prefix or b"")
+        public_path = self.matcher.path
 
         def restore(found: re.Match[bytes]) -> bytes:
             path = found[4]
             is_ours = found[3] is None or _name_of(found[3]).lower() == _name_of(host).lower()
             # A backend that knows its public path writes that itself.
-            is_public = len(self.path) > len(prefix) and is_below(path, self.path)
+            is_public = len(public_path) > len(prefix) and is_below(path, public_path)
             if not is_ours or is_public or not is_below(path, prefix):
                 return found[0]
-            return found[0][: -len(path)] + (self.path + path[len(prefix) :] or b"/")
+            return found[0][: -len(path)] + (public_path + path[len(prefix) :] or b"/")
 
         return _location(restore, head)
 
@@ -194,7 +167,7 @@ class _HostRoutes:
 
     def __init__(self, routes: Sequence[Route]) -> None:
         self.all = routes
-        self._by_anchor: dict[bytes, list[Route]] = {anchor: [] for route in routes for anchor in route.anchors}
+        self._by_anchor: dict[bytes, list[Route]] = {anchor: [] for route in routes for anchor in route.matcher.anchors}
         self._sizes = sorted({*map(len, self._by_anchor)}, reverse=True)
 
     def candidates(self, path: bytes) -> Sequence[Route]:
@@ -207,7 +180,7 @@ class _HostRoutes:
         for size in self._sizes:
             if (anchor := path[:size]) in by_anchor:
                 if not (routes := by_anchor[anchor]):
-                    routes += (it for it in self.all if anchor.startswith(it.anchors))
+                    routes += (it for it in self.all if anchor.startswith(it.matcher.anchors))
                 return routes
         return ()
 
@@ -229,8 +202,8 @@ class Routes:
         https_port: int = _HTTPS_PORT,
         is_in_order: bool = False,
     ) -> None:
-        self._routes = [*routes] if is_in_order else sorted(routes, key=_rank)
-        self.default = Route("", "/", redirects=redirects)
+        self._routes = [*routes] if is_in_order else sorted(routes, key=_precedence)
+        self.default = Route(Matcher("", "/"), redirects=redirects)
         """The route of the requests that take no other."""
         self._admits = admits
         self._has_guards = any(it.admits for it in self._routes)
@@ -285,7 +258,7 @@ class Routes:
 
     def _of_host(self, host: bytes) -> _HostRoutes:
         name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
-        routes = tuple(route for route in self._routes if route.fits_host(host, name))
+        routes = tuple(route for route in self._routes if route.matcher.fits_host(host, name))
         if len(self._by_host) >= MAX_HOSTS:
             self._by_host = {}
             self._by_routes = {}
@@ -302,7 +275,7 @@ class Routes:
         """Return the first route that serves the request. Raise `Refused` if any matching route forbids the client."""
         first = None
         for route in routes:
-            if (first is None or route.admits is not None) and route.fits(path, request, source, is_loose):
+            if (first is None or route.admits is not None) and route.matcher.fits(path, request, source, is_loose):
                 if route.admits is not None and not route.admits(source):
                     raise _forbidden()
                 if first is None and not route.is_guard:
@@ -325,11 +298,13 @@ def _name_of(host: bytes) -> bytes:
     return host[: host.find(b"]") + 1] if host[:1] == b"[" else host.partition(b":")[0]
 
 
-def _rank(route: Route) -> tuple[int, int, int]:
-    if not route.host:
+def _precedence(route: Route) -> tuple[int, int, int]:
+    """Return a sort key that puts the most specific route first."""
+    matcher = route.matcher
+    if not matcher.host:
         kind = 2
-    elif route.host[:1] == b"*":
+    elif matcher.host[:1] == b"*":
         kind = 1
     else:
         kind = 0
-    return kind, -len(route.host), -len(route.path)
+    return kind, -len(matcher.host), -len(matcher.path)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_dataplane.pem import PLAIN, key_of
 from kubevip_dataplane.worker import Settings, SourceRanges
-from kubevip_proxy_http._message.conditions import Condition
+from kubevip_proxy_http._message.conditions import Condition, Matcher
 from kubevip_proxy_http._message.fields import FieldEdits
 from kubevip_proxy_http._message.heads import MAX_HEAD_BYTES
 from kubevip_proxy_http._message.routing import Rewrite, Route, Routes, StaticResponse
@@ -177,14 +177,12 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
     cookies: dict[frozenset[str], AffinityCookie] = {}
     for own in wire["routes"]:
         route = Route(
-            own["host"],
-            own["path"],
+            Matcher(own["host"], own["path"], [_read_condition(it) for it in own["when"]]),
             own["backends"],
             prefix=own["replacePrefix"],
             rewrites=[Rewrite(*it) for it in own["rewritePath"]],
             admits=_members_of(own["sourceRanges"]),
             redirects=own["redirectToHttps"],
-            conditions=[_read_condition(it) for it in own["when"]],
             answer=None if own["answer"] is None else StaticResponse(**own["answer"]),
             is_guard=own["isGuard"] and wire["isInWrittenOrder"],
         )

@@ -67,7 +67,6 @@ class Wire:
         "mask",
         "other",
         "passed",
-        "payload",
         "rest",
         "sock",
         "tls",
@@ -100,8 +99,6 @@ class Wire:
         """The position in the body, while `left` is `AS_CHUNKS_SAY`."""
         self.passed = 0
         """The bytes of the body that were passed on; for a body of known length, that length."""
-        self.payload = False
-        """Whether the chunk framing is removed, for an HTTP/1.0 client on the other side."""
         self.tls: TlsSocket | None = None
         """`sock`, if it encrypts."""
         self._pipe: Pipe | None = None
@@ -252,9 +249,9 @@ class Wire:
         """Whether more of a body is to come from here."""
         return self.left != 0
 
-    def expect_chunks(self) -> None:
-        """Read the next bytes as a chunked body."""
-        self.chunks = Chunks()
+    def expect_chunks(self, *, is_payload: bool = False) -> None:
+        """Read the next bytes as a chunked body. `is_payload` removes the chunk framing, for an HTTP/1.0 client."""
+        self.chunks = Chunks(is_payload=is_payload)
         self.left = AS_CHUNKS_SAY
 
     def pass_body(self, data: bytes | memoryview) -> None:
@@ -275,7 +272,7 @@ class Wire:
         :raises Refused: when a chunk is not well formed.
         """
         if self.chunks is not None:
-            passed, self.rest = self.chunks.cut(bytes(data), is_payload=self.payload)
+            passed, self.rest = self.chunks.cut(bytes(data))
             if self.chunks.is_complete:
                 self.left = 0
                 self.chunks = None
