@@ -1,10 +1,19 @@
-"""One client's connection: its requests, one after the other, each with the backend that it goes to."""
+"""One client's connection: reads its requests, one after the other, and finds a backend for each.
+
+A *head* is the first line of a message together with its headers. A *target* is the worker's record of one backend, a
+*server* is a connection to a backend, and a *service* is the set of options of one route.
+
+`on_head` parses and routes a request. The listener then calls `seek`, at once or after a wait in its queue, and `seek`
+gives the request to a server. The server calls `head_for` when the response begins, and `on_answered` when it ends.
+Only then is the next request read. `refuse` sends the proxy's own responses. The base class `Wire` relays bodies.
+"""
 
 from __future__ import annotations
 
 import os
 import re
 import socket
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.worker import BUSY, WATCH, own_place
@@ -12,53 +21,62 @@ from kubevip_proxy_http._message.forwarding import Forwarding, answer, head_of, 
 from kubevip_proxy_http._message.grammar import IDEMPOTENT, Refused
 from kubevip_proxy_http._message.heads import RequestReader
 from kubevip_proxy_http._message.log_line import Entry, unread_request
-from kubevip_proxy_http._relay.timeouts import end_if_overdue
+from kubevip_proxy_http._relay.server import Requester
 from kubevip_proxy_http._relay.tunnel import Tunnel
-from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
+from kubevip_proxy_http._relay.wire import HEAD_BYTES
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from kubevip_dataplane.worker import Socket, Target
     from kubevip_proxy_http._message.fields import Fields
-    from kubevip_proxy_http._message.heads import Request, Response
-    from kubevip_proxy_http._relay.listener import HttpListener
+    from kubevip_proxy_http._message.heads import Response
+    from kubevip_proxy_http._relay.frontend import Frontend
     from kubevip_proxy_http._relay.server import Server
     from kubevip_proxy_http._relay.settings import Service
 
 #: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
 
+#: How long a client has to read its last response, while its further bytes are discarded. Closing a socket with unread
+#: bytes sends a RST, which could destroy the response (RFC 9112 9.6).
+LINGER_SECONDS = 2.0
+
+#: How long a response may stall after the client's half-close, because the client may be gone.
+HALF_CLOSED_SECONDS = 5.0
+
 _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
 
 
-class Client(Wire):
+class Client(Requester):
     """The connection of a client that comes from the address `host`. A `Relayed` of its listener."""
 
     __slots__ = (
         "_forwarding",
         "_has_next",
         "_is_last",
+        "_is_leaving",
         "_is_over",
         "_last_error",
         "_listener",
         "_message",
         "_reader",
+        "_since",
         "_tried",
         "_tunnel",
         "began_at",
-        "is_leaving",
         "is_repeatable",
         "line",
         "own_servers",
         "request",
         "server",
         "service",
-        "since",
     )
 
     head_bytes = HEAD_BYTES
 
-    def __init__(self, listener: HttpListener, sock: Socket, host: str) -> None:
+    def __init__(self, listener: Frontend, sock: Socket, host: str) -> None:
         super().__init__(listener.resources, sock)
         self._listener = listener
         options = listener.options
@@ -67,41 +85,36 @@ class Client(Wire):
         host = host.removeprefix("::ffff:")
         self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.service.request_edits)
         self.service = options.service
-        """The options of the route of the current request, or of the last one."""
         self.line = _NO_ROUTE
         """The backends of the request's route. This is also the key of the queue in which the request waits."""
-        self.request: Request | None = None
+        self.request = None
         self._message = b""  # the head and the bytes received with it, as they are forwarded
         self.is_repeatable = False
-        """Whether the request can be sent again: its method allows that, and `_message` has all of it."""
-        self._tried: tuple[Target, ...] = ()
-        self._last_error = ""
+        self._tried: tuple[Target, ...] = ()  # the backends that the current request has tried
+        self._last_error = ""  # why the last backend failed, for the response 502
         self.server: Server | None = None
         """The backend connection that carries the request."""
-        self.own_servers: dict[str, Server] | None = None
-        """The idle backend connections of a client that authenticated with NTLM or Negotiate, by backend. They carry
-        that user's identity, so no other client may use them. None if the client shares connections."""
+        self.own_servers = None
         self._tunnel: Tunnel | None = None
-        self._has_next = False  # a pipelined request waits in `rest`; reading on would let that grow without bound
+        self._has_next = False  # a pipelined request waits in `rest`; further reads would let it grow without bound
         self._is_last = False  # the connection ends with this response
-        self.is_leaving = False  # it got its last response; its further bytes are discarded
-        self._is_over = False
+        self._is_leaving = False  # it got its last response; its further bytes are discarded
+        self._is_over = False  # the listener has forgotten this connection
         self.began_at = 0.0
-        """When the head of the current request arrived."""
-        self.since = self.active_at  # when an incomplete header began, or the last response was sent
+        self._since = self.active_at  # when an incomplete header began, or the last response was sent
 
     # Requests
 
     def may_read(self) -> bool:
         """Return whether to read: the next request is expected, or the backend has accepted all bytes so far."""
         if self.request is None:
-            return not (self.unsent or self._has_next) or self.is_leaving
+            return not (self.unsent or self._has_next) or self._is_leaving
         server = self.server
         return self.left != 0 and server is not None and server.is_up and not server.unsent
 
     def on_head(self, data: bytes) -> None:
         """Read the head of a request, and find a backend for it."""
-        if self.is_leaving:
+        if self._is_leaving:
             return
         try:
             request = self._reader.read(data)
@@ -111,16 +124,18 @@ class Client(Wire):
         if request is None:
             self._wait_for_head(data)
             return
+
         listener = self._listener
         self.request = request
         fields = request.fields
         self.began_at = self._resources.loop.now
         forwarding = self._forwarding
         options = listener.options
-        if fields is not forwarding.fields:
+        if fields is not forwarding.fields:  # the reader returns the same object for repeated headers
             self._set_fields(fields)
         if options.has_ids:
             forwarding.set_id(os.urandom(16).hex().encode())
+
         self.rest = b""
         body = data[request.size :]
         if fields.is_chunked:
@@ -134,6 +149,7 @@ class Client(Wire):
             body = b""
         self.is_repeatable = self.left == 0 and request.method in IDEMPOTENT
         self._is_last = request.is_last or listener.is_closing or not options.keeps_clients
+
         target = request.target
         if options.routes is not None:
             try:
@@ -148,26 +164,29 @@ class Client(Wire):
                 return
             if self.service.request_edits is not forwarding.edits:
                 forwarding.use_edits(self.service.request_edits)
+
         self._message = forwarding.pass_on(request.method, target, body)
         self._tried = ()
         self._last_error = ""
         listener.find_backend(self)
 
     @property
-    def is_between_requests(self) -> bool:
+    def _is_between_requests(self) -> bool:
         """Whether the client has sent a request before, and nothing of its next one."""
         return self.began_at > 0 and not self.rest
 
     def _wait_for_head(self, data: bytes) -> None:
+        """Keep an incomplete head until more bytes arrive."""
         if data.startswith(b"\r\n"):  # empty lines before a request are ignored (RFC 9112 2.2)
             self.rest = b""
             self.on_head(_empty_lines(b"", data))
             return
         if not self.rest:
-            self.since = self._listener.now
+            self._since = self._listener.now
         self.rest = data
 
     def _set_fields(self, fields: Fields) -> None:
+        """Prepare to forward requests with these headers, which differ from those of the previous request."""
         if fields.has_connection_auth and self.own_servers is None:
             self.own_servers = {}
         host = fields.host
@@ -187,17 +206,18 @@ class Client(Wire):
         """Send the request to the next backend, or respond with an error if none is left. False means all are busy."""
         listener = self._listener
         while len(self._tried) < listener.options.tries:
-            target = listener.choose(self, self._tried, self._forwarding.source)
+            target = self._choose_backend()
             if target is BUSY:
                 return False
             if target is None:
                 break
             self._tried = (*self._tried, target)
-            server = listener.connection_to(target, self)
+            server = listener.pool.connection_to(target, self)
             if server is not None:
                 self.server = server
                 server.assign(self, self._message)
                 return True
+
         self.server = None
         if not self.line and listener.routes_all_backends:
             self.refuse(Refused(404, "no route takes this host and path"))
@@ -206,6 +226,19 @@ class Client(Wire):
         else:
             self.refuse(Refused(502, self._last_error or "no backend accepts connections"))
         return True
+
+    def _choose_backend(self) -> Target | None:
+        """Return the next backend for the request; None if none is left to try, `BUSY` if all are at their limit."""
+        service = self.service
+        backends = self._listener.backends
+        prefers: Callable[[str], bool] | None = None
+        if self.own_servers:
+            prefers = self.own_servers.__contains__
+        elif service.cookie is not None and self.request is not None:
+            prefers = service.cookie.read_backend(self.request)
+        among = backends.of_route(self.line) if self._listener.options.routed else None
+        source = self._forwarding.source if service.has_affinity else ""
+        return backends.choose(self._resources.loop.now, self._tried, source, among, prefers, service.is_least_first)
 
     def reject(self, reason: str) -> None:
         """Respond with 503, because no backend has room for the request."""
@@ -221,7 +254,7 @@ class Client(Wire):
     def repeat(self, server: Server) -> None:
         """Send the request once more, on a new connection, because `server` ended without an answer."""
         if server.is_reused:
-            self._listener.close_idle(server.target)
+            self._listener.pool.close_idle(server.target)
             self._tried = self._tried[:-1]
         self.try_next()
 
@@ -229,25 +262,15 @@ class Client(Wire):
         """Note that the whole request was passed on."""
 
     def on_drained(self) -> None:
-        """Read on from the backend, or read the next request."""
-        if self.is_leaving:
-            self._leave()
+        """Continue to read from the backend, or read the next request."""
+        if self._is_leaving:
+            self._close_after_response()
         elif self.server is not None:
             self.server.resume()
         else:
-            self._next()
+            self._read_next_request()
 
     # Responses
-
-    @property
-    def is_1_0(self) -> bool:
-        """Whether the client speaks HTTP/1.0, and knows no chunks."""
-        return self.request is not None and self.request.is_1_0
-
-    def is_without_body(self, status: int) -> bool:
-        """Whether a response of that status has no body, whatever its fields say (RFC 9112 6.3)."""
-        assert self.request is not None
-        return status in (204, 304) or self.request.method == b"HEAD"
 
     def head_for(self, response: Response) -> bytes:
         """Return the head of the response to the current request, as the client gets it."""
@@ -258,6 +281,7 @@ class Client(Wire):
         fields = response.fields
         if fields.length is None and (request.is_1_0 or not fields.is_chunked):
             self._is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
+
         service = self.service
         if service.response_counts is not None:
             service.response_counts.count(response.status, self._resources.loop.now - self.began_at)
@@ -268,7 +292,7 @@ class Client(Wire):
             edits = service.response_edits
             head = head_of(response, edits, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra)
         else:
-            if response.passed_by is not service:
+            if response.passed_by is not service:  # most heads repeat, so their forwarded form is cached
                 response.passed_on = head_of(response, service.response_edits, is_last=False)
                 response.passed_by = service
             head = response.passed_on
@@ -289,16 +313,16 @@ class Client(Wire):
         if self.is_closed:
             return
         if self._is_last or self.left != 0:
-            self._leave()
+            self._close_after_response()
         elif self.rest:
             self._has_next = True
-            self._resources.loop.call_soon(self._next)
+            self._resources.loop.call_soon(self._read_next_request)
         elif self.has_more:
             self.resume_later()
 
-    def _next(self) -> None:
+    def _read_next_request(self) -> None:
         """Handle the next pipelined request."""
-        if self.request is None and not self.is_closed and not self.unsent and not self.is_leaving:
+        if self.request is None and not self.is_closed and not self.unsent and not self._is_leaving:
             if self.rest:
                 data = self.rest
                 self.rest = b""
@@ -358,23 +382,21 @@ class Client(Wire):
         server.response_counts.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
         head = head_of(response, self.service.response_edits, is_last=False)
-        self._tunnel = Tunnel(self._listener, self, server, head + data, self.rest)
+        self._tunnel = Tunnel(self._listener, self, server, head + data, partial(self._listener.forget, self))
 
     # The end
 
-    def _leave(self) -> None:
+    def _close_after_response(self) -> None:
         """End the connection once the response was sent, and let the client read it."""
-        self.is_leaving = True
+        self._is_leaving = True
         if self.unsent:
             return
         if not self.is_in_body and not self.has_more and not self.rest:
             self.close()
             return
-        self.left = 0
-        self.chunks = None
-        self.rest = b""
+        self.drop_input()
         self._drop_pipe()
-        self.since = self._listener.now
+        self._since = self._listener.now
         if self.tls is not None:
             self.sock = self.tls.unwrap()
             self.tls = None
@@ -394,9 +416,7 @@ class Client(Wire):
             self.began_at = self._listener.now
             self._forwarding.forget_request()
             self.service = self._listener.options.service
-        self.left = 0
-        self.chunks = None
-        self.rest = b""
+        self.drop_input()
         self._is_last = True
         if server is not None:
             has_begun = server.response is not None
@@ -410,7 +430,7 @@ class Client(Wire):
     def on_end(self) -> None:
         """Handle the client's half-close. The response to a complete request is still sent."""
         self.has_more = False
-        if self.request is None or self.is_leaving:
+        if self.request is None or self._is_leaving:
             self.close()
         elif self.is_in_body:
             self.reset()
@@ -485,9 +505,32 @@ class Client(Wire):
     def check_time(self, now: float) -> None:
         """End the connection if one of its timeouts has passed."""
         if self._tunnel is not None:
-            self._tunnel.check_time(now)
+            self._tunnel.check_time(now, self.service.idle_seconds)
             return
-        end_if_overdue(self, self._listener.options, now)
+
+        options = self._listener.options
+        server = self.server
+        service = self.service
+        active_at = self.active_at if server is None else max(self.active_at, server.active_at)
+        silent_for = now - active_at
+        if self.request is None and self.unsent:  # the client still has to read its response
+            if silent_for >= (service.idle_seconds if self._is_leaving else options.request_seconds):
+                self.reset()  # so that the client does not take a truncated response as complete
+        elif self._is_leaving:
+            if now - self._since >= LINGER_SECONDS:
+                self.close()
+        elif self.request is None:  # the proxy waits for a request
+            if self.rest and now - self._since >= options.header_seconds:
+                self.on_refused(Refused(408, "the rest of the header did not come"))
+            elif silent_for >= (options.keep_alive_seconds if self._is_between_requests else options.request_seconds):
+                self.close()
+        elif server is None or server.response is not None:  # the request is queued, or its response has begun
+            if silent_for >= (HALF_CLOSED_SECONDS if self.has_hung_up else service.idle_seconds):
+                self.reset()
+        elif self.is_in_body and silent_for >= options.request_seconds:
+            self.on_refused(Refused(408, "the rest of the request did not come"))
+        elif silent_for >= service.response_seconds:
+            self.on_refused(Refused(504, "the backend did not answer in time"))
 
     def redirect(self) -> None:
         """Give up the backend that is tried, because it was removed, and try the next."""
@@ -501,7 +544,7 @@ class Client(Wire):
         """Close the connection after the current response, or now if it is idle."""
         self._is_last = True
         if self.request is None and not self.rest and self._tunnel is None:
-            self._leave()
+            self._close_after_response()
 
     def hang_up(self) -> None:
         """Reset the client's side; nothing is relayed any more. `reset` follows."""

@@ -1,11 +1,16 @@
-"""One connection to a backend: it carries requests, one after the other, and brings back their responses."""
+"""One connection to a backend: it carries requests, one after the other, and relays their responses.
+
+The pool creates a `Server`, and a client gives it a request with `assign`. The server passes the response to that
+client, and then returns to the pool. `Requester` and `Pool` declare what the server needs of both. A *target* is the
+worker's record of one backend, and a *head* is the first line of a message together with its headers.
+"""
 
 from __future__ import annotations
 
 import errno
 import select
 import socket
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from kubevip_dataplane.worker import NOBODY
 from kubevip_proxy_http._message.forwarding import with_path
@@ -14,10 +19,10 @@ from kubevip_proxy_http._message.heads import ResponseReader
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
 
 if TYPE_CHECKING:
-    from kubevip_dataplane.worker import Socket, Target
-    from kubevip_proxy_http._message.heads import Response
-    from kubevip_proxy_http._relay.client import Client
-    from kubevip_proxy_http._relay.listener import HttpListener
+    from kubevip_dataplane.worker import BalancedListener, Socket, Tally, Target
+    from kubevip_proxy_http._message.heads import Request, Response
+    from kubevip_proxy_http._relay.backend_tls import BackendTls
+    from kubevip_proxy_http._relay.settings import HttpSettings, Service
 
 #: The read size for a response that is expected to be short, so that most responses need one read. If the previous
 #: response was longer than this, only the head is read, and the body is spliced, which is cheaper at that size.
@@ -26,13 +31,93 @@ WHOLE_BYTES = 36 << 10
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
+class Requester(Wire):
+    """A client's connection, as the server that carries its request sees it. `Client` implements the methods."""
+
+    __slots__ = ()
+
+    request: Request | None
+    """The current request; None between requests."""
+    began_at: float
+    """When the head of the current request arrived."""
+    service: Service
+    """The options of the route of the current request, or of the last request."""
+    is_repeatable: bool
+    """Whether the request can be sent again: its method allows that, and the proxy still has all its bytes."""
+    own_servers: dict[str, Server] | None
+    """The idle backend connections of a client that authenticated with NTLM or Negotiate, by backend. They carry that
+    user's identity, so no other client may use them. None if the client shares connections."""
+
+    @property
+    def is_1_0(self) -> bool:
+        """Whether the client speaks HTTP/1.0, which has no chunked encoding."""
+        return self.request is not None and self.request.is_1_0
+
+    def is_without_body(self, status: int) -> bool:
+        """Return whether a response of that status has no body, whatever its headers say (RFC 9112 6.3)."""
+        assert self.request is not None
+        return status in (204, 304) or self.request.method == b"HEAD"
+
+    def head_for(self, response: Response) -> bytes:
+        """Return the head of the response as the client gets it."""
+        raise NotImplementedError
+
+    def on_interim(self, response: Response) -> None:
+        """Pass on a response of the class 1xx."""
+        raise NotImplementedError
+
+    def switch_protocol(self, response: Response, data: bytes) -> None:
+        """Handle the response 101, which `data` follows."""
+        raise NotImplementedError
+
+    def on_answered(self, status: int, size: int, target: Target | None) -> None:
+        """Note that the whole response was passed on."""
+        raise NotImplementedError
+
+    def try_next(self, why: str = "") -> None:
+        """Try another backend, because this backend did not accept the connection."""
+        raise NotImplementedError
+
+    def may_repeat(self, server: Server) -> bool:
+        """Return whether the request may be sent again, after `server` ended without a response."""
+        raise NotImplementedError
+
+    def repeat(self, server: Server) -> None:
+        """Send the request again, on another connection."""
+        raise NotImplementedError
+
+    def refuse(self, refusal: Refused) -> None:
+        """Answer the request with the proxy's own response."""
+        raise NotImplementedError
+
+
+class Pool(Protocol):
+    """The owner of the connections to the backends of one listener."""
+
+    backend_tls: BackendTls
+
+    def counts_of(self, target: Target) -> Tally:
+        """Return the response counters of `target`."""
+        raise NotImplementedError
+
+    def note_unanswered(self, target: Target) -> None:
+        """Note that `target` accepted a request and sent no response."""
+
+    def keep(self, server: Server) -> None:
+        """Keep a connection for the next request, or close it."""
+
+    def forget_server(self, server: Server) -> None:
+        """Forget a connection that is closed."""
+
+
 class Server(Wire):
     """A connection to `target`. `client` is the client whose request it carries; None: the connection is idle."""
 
     __slots__ = (
+        "_has_failed",
         "_listener",
+        "_pool",
         "_reader",
-        "_takes_no_more",
         "backend_tls",
         "client",
         "deadline",
@@ -46,27 +131,30 @@ class Server(Wire):
         "target",
     )
 
-    def __init__(self, listener: HttpListener, sock: Socket, target: Target, connect_seconds: float) -> None:
+    def __init__(
+        self, listener: BalancedListener[HttpSettings], pool: Pool, sock: Socket, target: Target, connect_seconds: float
+    ) -> None:
         super().__init__(listener.resources, sock)
         self._listener = listener
+        self._pool = pool
         self.target = self.counted_for = target
-        self.response_counts = listener.counts_of(target)
+        self.response_counts = pool.counts_of(target)
         self._reader = ResponseReader(listener.options.max_response_header_bytes)
-        self.backend_tls = listener.backend_tls
-        self.client: Client | None = None
+        self.backend_tls = pool.backend_tls  # the TLS settings with which this connection began
+        self.client: Requester | None = None
         self.response: Response | None = None
         """The head of the response whose body is coming."""
         self.is_up = False
         """Whether the backend accepted the connection."""
         self.head_bytes = WHOLE_BYTES
-        self._takes_no_more = False
+        self._has_failed = False  # nothing more is sent, but a response may still wait in the socket
         self.is_reused = False
         """Whether the connection has carried a request before this one."""
         self.started_at = self.idle_since = self.active_at
         self.deadline = self.active_at + connect_seconds
         """When the backend must have accepted."""
 
-    def assign(self, client: Client, message: bytes) -> None:
+    def assign(self, client: Requester, message: bytes) -> None:
         """Carry the request of `client`, of which `message` is the part received so far."""
         self.client = self.other = client
         client.other = self
@@ -81,7 +169,7 @@ class Server(Wire):
 
     def send(self, data: bytes | memoryview) -> None:
         """Send `data`, and keep the bytes that the backend does not take now."""
-        if not self._takes_no_more:
+        if not self._has_failed:
             super().send(data)
 
     def release(self) -> None:
@@ -101,13 +189,23 @@ class Server(Wire):
             self._not_accepted(self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) or errno.ECONNRESET)
         elif events & select.EPOLLOUT:
             if self.target.is_encrypted and self.tls is None:
-                self._listener.encrypt(self)
+                self._start_tls()
                 return
             self.is_up = True
             self.target.transferred_bytes += len(self.unsent)
             self._listener.connecting.pop(self, None)
             self._listener.answered(self.target)
             super().on_events(events)
+
+    def _start_tls(self) -> None:
+        """Begin the TLS handshake with a backend that has accepted the connection."""
+        backend_tls = self._pool.backend_tls
+        try:
+            context = backend_tls.context_of(self.target)
+        except OSError as error:
+            self.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
+            return
+        self.encrypt(context, str(backend_tls.settings_of(self.target)["serverName"] or self.target.name))
 
     def on_no_encryption(self, reason: str) -> None:
         """Abandon the backend, because the TLS handshake with it failed."""
@@ -132,6 +230,7 @@ class Server(Wire):
         self._give_up()
 
     def _give_up(self, why: str = "") -> None:
+        """Close this connection attempt, and let the client try the next backend."""
         client = self.client
         self.close()
         if client is not None:
@@ -162,17 +261,19 @@ class Server(Wire):
                 client.switch_protocol(response, data)
                 return
             client.on_interim(response)
+
         self.response = response
         fields = response.fields
         status = response.status
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
         self.response_counts.count(status, self._resources.loop.now - client.began_at)
+
         head = client.head_for(response)
         if client.is_without_body(status):
             self.rest = data
             client.send(head)
-        elif fields.length == len(data):  # most come as a whole
+        elif fields.length == len(data):  # most bodies arrive together with the head
             self.passed = len(data)
             client.send(head + data)
         else:
@@ -193,18 +294,19 @@ class Server(Wire):
         assert response is not None
         self.release()
         self.response = None
+        # Bytes after the response, or the rest of an unfinished request, would corrupt the next exchange.
         if response.is_last or self.rest or self.has_hung_up or client.left != 0 or self.unsent:
-            self.close()  # no request asked for the bytes after a response
+            self.close()
         elif client.own_servers is not None:
             client.own_servers[self.target.key] = self
         elif client.service.reuses_connections:
-            self._listener.keep(self)
+            self._pool.keep(self)
         else:
             self.close()
         client.on_answered(response.status, self.passed, self.target)
 
     def on_drained(self) -> None:
-        """Read on from the client."""
+        """Continue to read from the client."""
         if self.client is not None:
             self.client.resume()
 
@@ -226,8 +328,8 @@ class Server(Wire):
     def on_failure(self) -> None:
         """Repeat the request where that is safe, or answer the client with an error."""
         client = self.client
-        if client is not None and self.response is None and not self._takes_no_more:
-            self._takes_no_more = self.has_hung_up = self.has_more = True
+        if client is not None and self.response is None and not self._has_failed:
+            self._has_failed = self.has_hung_up = self.has_more = True
             self.unsent = b""
             self.read()  # the backend may have answered before it closed
             return
@@ -239,14 +341,15 @@ class Server(Wire):
         self._fail("the backend ended the connection before it answered")
 
     def _count_unanswered(self) -> None:
-        """Report to the listener that a new connection got no response.
+        """Report to the pool that a new connection got no response.
 
-        A reused connection may be closed at any time.
+        A reused connection does not count, because a backend may close it at any time.
         """
         if self.client is not None and self.response is None and not self.is_reused:
-            self._listener.note_unanswered(self.target)
+            self._pool.note_unanswered(self.target)
 
     def _fail(self, reason: str) -> None:
+        """Close the connection. The client gets the status 502, or a reset if the response has begun."""
         client = self.client
         response = self.response
         self.close()
@@ -263,6 +366,6 @@ class Server(Wire):
             if not self.is_up:
                 self._listener.connecting.pop(self, None)
                 self._listener.backends.spared(self.target)
-            self._listener.forget_server(self)
+            self._pool.forget_server(self)
             self.release()
             super().close()

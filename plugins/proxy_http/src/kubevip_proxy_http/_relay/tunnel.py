@@ -1,4 +1,8 @@
-"""A connection that changed to another protocol (WebSocket, SPDY): bytes go both ways as they come."""
+"""Relays a connection that has switched from HTTP to another protocol, such as WebSocket or SPDY.
+
+After the response 101, the client's connection creates a `Tunnel`. The tunnel wraps both sockets in the `End` objects
+of the TCP relay, which pass bytes in both directions without parsing them.
+"""
 
 from __future__ import annotations
 
@@ -9,22 +13,23 @@ from kubevip_dataplane.worker import End
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip_proxy_http._relay.client import Client
-    from kubevip_proxy_http._relay.listener import HttpListener
+    from kubevip_dataplane.worker import BalancedListener
     from kubevip_proxy_http._relay.server import Server
+    from kubevip_proxy_http._relay.settings import HttpSettings
+    from kubevip_proxy_http._relay.wire import Wire
 
 
 class Tunnel:
     """Relays between `client` and `server`, whose sockets it takes over. A `kubevip_dataplane.worker.Pair`.
 
     :param to_client: the bytes that the client gets first.
-    :param to_server: the bytes that the client has sent already.
+    :param on_end: called when both sockets are closed.
     """
 
     __slots__ = (
         "_client",
         "_listener",
-        "_owner",
+        "_on_end",
         "_server",
         "active_at",
         "is_over",
@@ -33,33 +38,38 @@ class Tunnel:
     )
 
     def __init__(
-        self, listener: HttpListener, client: Client, server: Server, to_client: bytes, to_server: bytes
+        self,
+        listener: BalancedListener[HttpSettings],
+        client: Wire,
+        server: Server,
+        to_client: bytes,
+        on_end: Callable[[], None],
     ) -> None:
         self._listener = listener
-        self._owner = client
+        self._on_end = on_end
         self.target = server.target
         self.active_at = listener.now
-        # both ends are connected from the beginning
-        self.is_up = True
+        self.is_up = True  # both ends are connected from the beginning
         self.is_over = False
+
         can_splice = client.tls is None and server.tls is None
         self._client = End(self, client.sock, listener.resources, can_splice=can_splice)
         self._server = End(self, server.sock, listener.resources, can_splice=can_splice)
         self._client.other = self._server
         self._server.other = self._client
         self._client.target = self._server.target = self.target
-        to_client = bytes(client.unsent) + to_client
-        for wire, end, received in ((client, self._client, to_server), (server, self._server, to_client)):
-            end.take_over(wire.detach(), received)
+
+        self._client.take_over(client.detach(), client.rest)
+        self._server.take_over(server.detach(), bytes(client.unsent) + to_client)
         self._client.begin()
         self._server.begin()
 
     def on_connecting(self, end: End, events: int) -> None:
         """Never called: both ends are connected."""
 
-    def check_time(self, now: float) -> None:
-        """Reset the tunnel if no byte has moved for too long."""
-        if self.active_at <= now - self._owner.service.idle_seconds:
+    def check_time(self, now: float, idle_seconds: float) -> None:
+        """Reset the tunnel if no byte has moved for `idle_seconds`."""
+        if self.active_at <= now - idle_seconds:
             self.reset()
 
     def hang_up(self) -> None:
@@ -80,4 +90,4 @@ class Tunnel:
             self._listener.leave(self.target)
             how(self._client)
             how(self._server)
-            self._listener.forget(self._owner)
+            self._on_end()

@@ -254,6 +254,12 @@ class Wire:
         self.chunks = Chunks(is_payload=is_payload)
         self.left = AS_CHUNKS_SAY
 
+    def drop_input(self) -> None:
+        """Forget the current body, and the received bytes that are not handled yet."""
+        self.left = 0
+        self.chunks = None
+        self.rest = b""
+
     def pass_body(self, data: bytes | memoryview) -> None:
         """Pass on the part of `data` that belongs to the current body; later bytes wait in `rest`.
 

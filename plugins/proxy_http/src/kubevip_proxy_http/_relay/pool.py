@@ -1,0 +1,153 @@
+"""The connections from one HTTP listener to its backends, which are kept open and reused for further requests.
+
+A client asks `connection_to` for a connection to the backend that it has chosen (the *target*). After the response,
+the connection returns itself with `keep`. The pool also probes a backend that accepts requests but does not respond.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_dataplane.worker import WATCH_ALL, Probe, ProbeSettings, Tally
+from kubevip_proxy_http._relay.backend_tls import BackendTls
+from kubevip_proxy_http._relay.server import Server
+
+if TYPE_CHECKING:
+    from kubevip_dataplane.worker import BalancedListener, Loop, Target
+    from kubevip_proxy_http._relay.server import Requester
+    from kubevip_proxy_http._relay.settings import HttpSettings
+
+#: The maximum number of idle connections to one backend, and how long a connection may stay idle.
+MAX_IDLE = 256
+IDLE_SECONDS = 60.0
+
+#: A backend may close an idle connection just as a request is sent on it. So a request that cannot be retried reuses a
+#: connection only if that was used within this time; no common server closes a connection that soon.
+FRESH_SECONDS = 1.0
+
+#: After this many requests in a row without a response, a backend is probed with a request that every server answers.
+MAX_UNANSWERED = 3
+_PROBE = {"type": "http", "method": "OPTIONS", "path": "*", "timeoutSeconds": 2.0}
+
+
+class ServerPool:
+    """Opens connections to the backends of `listener`, and keeps the idle connections. A `server.Pool`."""
+
+    def __init__(self, listener: BalancedListener[HttpSettings], loop: Loop, settings: HttpSettings) -> None:
+        self._listener = listener
+        self._loop = loop
+        self._idle: dict[Target, list[Server]] = {}  # the most recently used connection is last
+        self._probes: dict[Target, Probe] = {}
+        self.backend_tls = BackendTls(settings)
+        """The current TLS settings. A connection that began with other settings is not kept."""
+        self.response_counts: dict[str, Tally] = {}
+        """The response counters of each backend, by its key."""
+
+    def set_backend_tls(self, settings: HttpSettings) -> None:
+        """Use the TLS settings in `settings`. If they have changed, close the idle encrypted connections."""
+        backend_tls = BackendTls(settings)
+        if backend_tls.basis != self.backend_tls.basis:
+            self.backend_tls = backend_tls
+            for target in [it for it in self._idle if it.is_encrypted]:
+                self.close_idle(target)
+
+    def counts_of(self, target: Target) -> Tally:
+        """Return the response counters of `target`."""
+        if target.key not in self.response_counts:
+            self.response_counts[target.key] = Tally(self._listener.options.latency_bounds)
+        return self.response_counts[target.key]
+
+    def note_unanswered(self, target: Target) -> None:
+        """Note that `target` accepted a request and sent no response.
+
+        The request itself may be the cause, so this does not mark the backend down. Only a probe can do that, because
+        clients cannot influence a probe.
+        """
+        target.unanswered += 1
+        if target.unanswered < MAX_UNANSWERED or target in self._probes:
+            return
+
+        def on_probe_done(reason: str | None) -> None:
+            del self._probes[target]
+            if probe.answer.startswith(b"HTTP/1."):
+                target.unanswered = 0
+            elif reason and target.unanswered and not probe.is_timed_out:  # a slow backend may only be busy
+                self._listener.failed(target, "it accepts connections but sends no response", is_silent=False)
+
+        settings = ProbeSettings(
+            {**_PROBE, "backendTls": self.backend_tls.settings_of(target), "pem": self._listener.options.pem}
+        )
+        probe = self._probes[target] = Probe(self._loop, settings, target, on_probe_done)
+        probe.begin()
+
+    def connection_to(self, target: Target, client: Requester) -> Server | None:
+        """Return an idle or new connection to `target` for `client`; None after an immediate, recorded refusal."""
+        if client.own_servers and (own := client.own_servers.pop(target.key, None)) is not None:
+            if own.target is target and not own.is_closed and not target.reason:
+                own.is_reused = True
+                return own
+            own.close()
+
+        idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
+        if idle and (self._loop.now - idle[-1].idle_since < FRESH_SECONDS or client.is_repeatable):
+            server = idle.pop()
+            server.is_reused = True
+            return server
+
+        sock = self._listener.connect(target)
+        if sock is None:
+            return None
+        self._listener.keep_alive(sock)
+        server = Server(self._listener, self, sock, target, client.service.connect_seconds)
+        server.watch(WATCH_ALL)
+        self._listener.connecting[server] = None
+        return server
+
+    def keep(self, server: Server) -> None:
+        """Keep a connection for the next request."""
+        if server.tls is not None and server.backend_tls is not self.backend_tls:
+            server.close()
+            return
+        idle = self._idle.get(server.target)
+        if idle is None:
+            if self._listener.is_closing or server.target.key not in self._listener.backends.keys:
+                server.close()
+                return
+            idle = self._idle[server.target] = []
+        server.idle_since = self._loop.now
+        if len(idle) < MAX_IDLE:
+            idle.append(server)
+        else:
+            server.close()
+
+    def forget_server(self, server: Server) -> None:
+        """Forget a connection that is closed."""
+        idle = self._idle.get(server.target)
+        if idle and server in idle:
+            idle.remove(server)
+
+    def close_idle(self, target: Target) -> None:
+        """Close the idle connections to `target`."""
+        for server in self._idle.pop(target, ()):
+            server.close()
+
+    def close_removed(self) -> None:
+        """Close the idle connections to backends that the listener no longer has."""
+        for target in tuple(self._idle):
+            if target.key not in self._listener.backends.keys:
+                self.close_idle(target)
+
+    def close_expired(self, now: float) -> None:
+        """Close the connections that have been idle for `IDLE_SECONDS`."""
+        for target, idle in tuple(self._idle.items()):
+            for server in [one for one in idle if one.idle_since <= now - IDLE_SECONDS]:
+                server.close()
+            if not idle:
+                del self._idle[target]
+
+    def close(self) -> None:
+        """End all probes, and close all idle connections."""
+        for probe in tuple(self._probes.values()):
+            probe.end(None)
+        for target in tuple(self._idle):
+            self.close_idle(target)
